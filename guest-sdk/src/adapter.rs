@@ -98,7 +98,7 @@ impl Config {
         let Some(text) = self.text(name) else { return Ok(None) };
         match parse_size(text) {
             Some(size) if range.contains(&size) => Ok(Some(size)),
-            _ => Err(bad(
+            _ => Err(bad_value(
                 name,
                 text,
                 format!("a size from {} to {}", show_size(*range.start()), show_size(*range.end())),
@@ -114,7 +114,7 @@ impl Config {
         let Some(text) = self.text(name) else { return Ok(None) };
         match text.parse() {
             Ok(number) if range.contains(&number) => Ok(Some(number)),
-            _ => Err(bad(name, text, format!("a whole number from {} to {}", range.start(), range.end()))),
+            _ => Err(bad_value(name, text, format!("a whole number from {} to {}", range.start(), range.end()))),
         }
     }
 
@@ -128,7 +128,7 @@ impl Config {
             Some((_, value)) => Ok(Some(*value)),
             None => {
                 let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
-                Err(bad(name, text, words.join(" or ")))
+                Err(bad_value(name, text, words.join(" or ")))
             }
         }
     }
@@ -167,7 +167,7 @@ impl Config {
     }
 }
 
-fn bad(option: &str, value: &str, expected: String) -> Refusal {
+fn bad_value(option: &str, value: &str, expected: String) -> Refusal {
     Refusal::BadValue(BadValue { name: option.into(), value: value.into(), expected })
 }
 

@@ -74,7 +74,7 @@ use crate::adapter::{Config, OptionDoc, Refusal, check_names};
 use crate::bindings::storage_engine::exports::my_key_store::storage_engine::engine as wit;
 use crate::bindings::storage_engine::my_key_store::common::types::Info;
 use crate::bindings::storage_engine::my_key_store::storage_engine::files;
-use crate::value_adapter::in_words;
+use crate::value_adapter::refusal_message;
 use core::fmt;
 use core::marker::PhantomData;
 use std::collections::BTreeMap;
@@ -305,7 +305,7 @@ pub trait StorageEngine: Sized + 'static {
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
-        Self::Refused(in_words(refusal))
+        Self::Refused(refusal_message(refusal))
     }
 }
 
@@ -407,7 +407,7 @@ impl<H: Home> wit::Guest for Exported<H> {
     }
 
     fn open(config: wit::Config) -> Result<(), Failure> {
-        let opened = Running::open(config, Rc::new(OfNode))?;
+        let opened = Running::open(config, Rc::new(HostFiles))?;
         H::with(|running| *running = Some(opened));
         Ok(())
     }
@@ -443,9 +443,9 @@ impl<H: Home> wit::Guest for Exported<H> {
 }
 
 /// Implements [`Files`] with the host's `files` import.
-struct OfNode;
+struct HostFiles;
 
-impl Files for OfNode {
+impl Files for HostFiles {
     fn names(&self) -> Result<Vec<String>, FileError> {
         files::names()
     }

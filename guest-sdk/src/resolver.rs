@@ -61,7 +61,7 @@ impl core::fmt::Debug for Conflict<'_> {
 }
 
 /// Calls `answer` for each conflict of a batch and collects the results.
-pub(crate) fn answers(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u32) -> Vec<u32> {
+pub(crate) fn resolve_batch(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u32) -> Vec<u32> {
     let mut start = 0;
     let each = |&end: &u32| {
         let rows = start..end as usize;
@@ -72,7 +72,7 @@ pub(crate) fn answers(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u
 }
 
 /// Encodes a verdict as a result of the contract's `by-metadata`.
-pub(crate) fn number(verdict: Verdict) -> u32 {
+pub(crate) fn encode_verdict(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Keep(index) => u32::try_from(index).expect("a position within a list of less than 2^32 rows"),
         Verdict::KeepAll => KEEP_ALL,
@@ -216,7 +216,7 @@ impl<R: Resolver> Guest for Exported<R> {
     }
 
     fn by_metadata(batch: Columns) -> Vec<u32> {
-        answers(&batch, |conflict| number(R::settle(conflict)))
+        resolve_batch(&batch, |conflict| encode_verdict(R::settle(conflict)))
     }
 }
 

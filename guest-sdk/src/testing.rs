@@ -67,7 +67,7 @@ pub fn check_delta_data_type<D: DataType<State: Summary>>(options: &Options) -> 
 /// If the resolver violates a law. The message shows the smallest counterexample found.
 #[track_caller]
 pub fn assert_resolver<R: Resolver>() {
-    passed(check_resolver::<R>(&Options::default()));
+    assert_passed(check_resolver::<R>(&Options::default()));
 }
 
 /// Asserts that a value resolver passes [`check_value_resolver`] with the default [`Options`].
@@ -76,7 +76,7 @@ pub fn assert_resolver<R: Resolver>() {
 /// If the resolver violates a law. The message shows the smallest counterexample found.
 #[track_caller]
 pub fn assert_value_resolver<R: ValueResolver>() {
-    passed(check_value_resolver::<R>(&Options::default()));
+    assert_passed(check_value_resolver::<R>(&Options::default()));
 }
 
 /// Asserts that a data type passes [`check_data_type`] with the default [`Options`].
@@ -85,7 +85,7 @@ pub fn assert_value_resolver<R: ValueResolver>() {
 /// If the data type violates a law, or rejects every generated operation.
 #[track_caller]
 pub fn assert_data_type<D: DataType>() {
-    passed(check_data_type::<D>(&Options::default()));
+    assert_passed(check_data_type::<D>(&Options::default()));
 }
 
 /// Asserts that a data type passes [`check_delta_data_type`] with the default [`Options`].
@@ -94,11 +94,11 @@ pub fn assert_data_type<D: DataType>() {
 /// If the data type violates a law, or rejects every generated operation.
 #[track_caller]
 pub fn assert_delta_data_type<D: DataType<State: Summary>>() {
-    passed(check_delta_data_type::<D>(&Options::default()));
+    assert_passed(check_delta_data_type::<D>(&Options::default()));
 }
 
 #[track_caller]
-fn passed(result: Result<Passed, Box<Broken>>) {
+fn assert_passed(result: Result<Passed, Box<Broken>>) {
     match result {
         Ok(Passed { refused, writes, .. }) => {
             assert!(refused < writes, "every operation was refused, so nothing was checked: write a `sample`");
@@ -243,9 +243,9 @@ impl<R: Resolver> Tested for ByMetadata<R> {
 struct ByValue<R>(PhantomData<R>);
 
 /// Adapts [`ValueResolver::by_metadata`] to the [`Resolver`] trait.
-struct FirstHalf<R>(PhantomData<R>);
+struct MetadataPass<R>(PhantomData<R>);
 
-impl<R: ValueResolver> Resolver for FirstHalf<R> {
+impl<R: ValueResolver> Resolver for MetadataPass<R> {
     const NAME: &'static str = R::NAME;
     const VERSION: &'static str = R::VERSION;
 
@@ -257,7 +257,7 @@ impl<R: ValueResolver> Resolver for FirstHalf<R> {
 
 impl<R: ValueResolver> Tested for ByValue<R> {
     fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String> {
-        let mut answers = ByMetadata::<FirstHalf<R>>(PhantomData).by_metadata(life, batch)?;
+        let mut answers = ByMetadata::<MetadataPass<R>>(PhantomData).by_metadata(life, batch)?;
         for (answer, conflict) in answers.iter_mut().zip(batch) {
             if *answer == Answer::Keep(conflict.len()) {
                 *answer = Answer::AskByValue;

@@ -225,7 +225,7 @@ impl<A: ValueAdapter> adapter::Guest for Exported<A> {
 impl<A: ValueAdapter> wit::Guest for Exported<A> {
     fn start(config: wit::Config) -> Result<wit::Started, String> {
         let Started { settings, form, random_bytes } =
-            A::start(&Config::new(config.options, 0), &Secrets(config.secrets)).map_err(in_words)?;
+            A::start(&Config::new(config.options, 0), &Secrets(config.secrets)).map_err(refusal_message)?;
         Ok(wit::Started { settings, form, random_bytes })
     }
 
@@ -234,7 +234,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
         let mut values = Vec::with_capacity(rows.values.len() + rows.ends.len() * 64);
         let mut ends = Vec::with_capacity(rows.ends.len());
         let mut scratch = A::Scratch::default();
-        for row in each(&rows) {
+        for row in split_rows(&rows) {
             A::pack(&settings, row, &mut scratch, &mut values);
             ends.push(end_of(&values));
         }
@@ -246,7 +246,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
         let mut ends = Vec::with_capacity(rows.ends.len());
         let mut outcomes = Vec::with_capacity(rows.ends.len());
         let mut scratch = A::Scratch::default();
-        for row in each(&rows) {
+        for row in split_rows(&rows) {
             let start = values.len();
             let outcome = A::unpack(&settings, row, &mut scratch, &mut values);
             outcomes.push(match outcome {
@@ -268,7 +268,7 @@ fn end_of(values: &[u8]) -> u32 {
     u32::try_from(values.len()).unwrap_or(u32::MAX)
 }
 
-fn each(rows: &wit::Rows) -> impl Iterator<Item = Row<'_>> {
+fn split_rows(rows: &wit::Rows) -> impl Iterator<Item = Row<'_>> {
     let (mut name_start, mut start) = (0, 0);
     let random_bytes = rows.random.len() / rows.ends.len().max(1);
     rows.ends.iter().enumerate().map(move |(i, end)| {
@@ -284,7 +284,7 @@ fn each(rows: &wit::Rows) -> impl Iterator<Item = Row<'_>> {
     })
 }
 
-pub(crate) fn in_words(refusal: Refusal) -> String {
+pub(crate) fn refusal_message(refusal: Refusal) -> String {
     match refusal {
         Refusal::UnknownOption(name) => format!("it has no option `{name}`"),
         Refusal::BadValue(bad) => {

@@ -27,7 +27,7 @@ use crate::bindings::resolver::exports::my_key_store::resolver::resolve::{Column
 use crate::bindings::resolver::my_key_store::common::types::Info;
 use crate::bindings::settling::exports::my_key_store::resolver::settle as wit;
 use crate::bindings::settling::my_key_store::resolver::siblings as host;
-use crate::resolver::{Conflict, Sibling, Verdict, answers, number};
+use crate::resolver::{Conflict, Sibling, Verdict, encode_verdict, resolve_batch};
 use core::marker::PhantomData;
 
 /// The result of `by-metadata` that makes the host call `by-value`.
@@ -84,12 +84,12 @@ impl Source for Host {
 }
 
 /// Reads values from slices, for native tests.
-struct Given<'a> {
+struct InMemory<'a> {
     key: &'a [u8],
     values: &'a [&'a [u8]],
 }
 
-impl Source for Given<'_> {
+impl Source for InMemory<'_> {
     fn key(&self) -> Vec<u8> {
         self.key.to_vec()
     }
@@ -208,7 +208,7 @@ pub trait ValueResolver {
 #[must_use]
 pub fn settle<R: ValueResolver>(key: &[u8], versions: &[Sibling], values: &[&[u8]]) -> Outcome {
     assert_eq!(versions.len(), values.len(), "a value for each version");
-    R::by_value(&Siblings { versions, source: &Given { key, values } })
+    R::by_value(&Siblings { versions, source: &InMemory { key, values } })
 }
 
 /// Implements the generated `Guest` traits for a [`ValueResolver`].
@@ -222,7 +222,7 @@ impl<R: ValueResolver> Resolve for Exported<R> {
     }
 
     fn by_metadata(batch: Columns) -> Vec<u32> {
-        answers(&batch, |conflict| R::by_metadata(conflict).map_or(ASK_BY_VALUE, number))
+        resolve_batch(&batch, |conflict| R::by_metadata(conflict).map_or(ASK_BY_VALUE, encode_verdict))
     }
 }
 
@@ -295,7 +295,7 @@ mod tests {
     fn a_partial_read_stops_at_the_end_of_the_value() {
         let versions = [Sibling::default(); 3];
         assert_eq!(settle::<FrontOf>(b"k", &versions, &[b"xab", b"xb", b""]), Outcome::Keep(1));
-        let given = Given { key: b"k", values: &[b"abc"] };
+        let given = InMemory { key: b"k", values: &[b"abc"] };
         assert_eq!(
             (given.key(), given.read(0, 2, u32::MAX), given.read(0, 9, 1)),
             (b"k".to_vec(), b"c".to_vec(), vec![])

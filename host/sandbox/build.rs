@@ -42,8 +42,8 @@ const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];
 const SOURCES: [&str; 4] = ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src"];
 
 fn main() -> Result<()> {
-    let room = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);
-    let root = room.ancestors().nth(2).context("host/sandbox is two levels below the root")?.to_path_buf();
+    let crate_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);
+    let root = crate_dir.ancestors().nth(2).context("host/sandbox is two levels below the root")?.to_path_buf();
     let out = PathBuf::from(env::var_os("OUT_DIR").context("cargo sets OUT_DIR")?);
     for source in SOURCES {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
@@ -52,12 +52,12 @@ fn main() -> Result<()> {
         println!("cargo::rerun-if-changed={}", root.join("plugins").join(directory).display());
     }
     for script in ["build.rs", "src/toolchain.rs"] {
-        println!("cargo::rerun-if-changed={}", room.join(script).display());
+        println!("cargo::rerun-if-changed={}", crate_dir.join(script).display());
     }
     println!("cargo::rerun-if-env-changed=RUSTUP_AUTO_INSTALL");
 
     let toolchain = toolchain::find().map_err(anyhow::Error::msg)?;
-    let target_dir = guests_dir(&out, &root, toolchain.builds_std());
+    let target_dir = plugin_target_dir(&out, &root, toolchain.builds_std());
     let build = toolchain.build(&root, &target_dir, || {});
     let mut build = build.with_context(|| format!("cannot use {}", target_dir.display()))?;
     compile(&mut build.cargo)?;
@@ -88,12 +88,12 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// The target directory of the plugins, shared by all profiles of the outer build. Clones of the repository share the
 /// directory only if that avoids rebuilding the standard library.
-fn guests_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
+fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
-    let guests = out.ancestors().nth(4).unwrap_or(out).join("guests");
+    let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");
     let mut clone = DefaultHasher::new();
     root.hash(&mut clone);
-    if builds_std { guests } else { guests.join(format!("{:016x}", clone.finish())) }
+    if builds_std { shared_dir } else { shared_dir.join(format!("{:016x}", clone.finish())) }
 }
 
 fn compile(cargo: &mut Command) -> Result<()> {

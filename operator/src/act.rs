@@ -1,7 +1,7 @@
 //! Executes the actions of a decision, through the API server or a node's admin API.
 
 use crate::decide::Action;
-use crate::names::{HIGHEST, STAGE, stage_word};
+use crate::names::{HIGHEST, STAGE, stage_label};
 use crate::observe::Observed;
 use crate::resource::Number;
 use crate::seen::Secret;
@@ -31,7 +31,7 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
             store.create::<PersistentVolumeClaim>(objects::volume(names, number, stage, storage)).await
         }
         Action::Mark(number, stage) => {
-            let fields = json!({ "metadata": { "labels": { STAGE: stage_word(stage) } } });
+            let fields = json!({ "metadata": { "labels": { STAGE: stage_label(stage) } } });
             store.patch::<PersistentVolumeClaim>(&names.object(Some(number)), fields).await
         }
         Action::Expand(number) => {
@@ -48,7 +48,7 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
             Ok(())
         }
         Action::Stop(number) => delete::<StatefulSet>(store, Some(number)).await,
-        Action::Change(ref wishes, epoch) => Ok(nodes::change(client()?, wishes, epoch).await?),
+        Action::Change(ref changes, epoch) => Ok(nodes::change(client()?, changes, epoch).await?),
         Action::AddMonitor => Ok(nodes::add_monitor(client()?).await?),
     }
 }

@@ -25,12 +25,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between two passes while a change is in progress.
-const AT_WORK: Duration = Duration::from_secs(1);
-const IN_TROUBLE: Duration = Duration::from_secs(3);
-const AT_REST: Duration = Duration::from_secs(15);
+const PAUSE_BUSY: Duration = Duration::from_secs(1);
+const PAUSE_FAILING: Duration = Duration::from_secs(3);
+const PAUSE_IDLE: Duration = Duration::from_secs(15);
 /// Changes that follow each other within this time trigger a single pass.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-const STORES_AT_ONCE: u16 = 8;
+const CONCURRENT_STORES_MAX: u16 = 8;
 /// The API server rejects an event whose note is longer than 1 kB.
 const NOTE_BYTES_MAX: usize = 1_000;
 
@@ -47,7 +47,7 @@ pub async fn run(client: Client, namespaces: &[String], defaults: Defaults, metr
     join_all(scopes.map(|scope| {
         Controller::new(api::<MyKeyStore>(&context.client, scope), watcher::Config::default())
             .owns(api::<StatefulSet>(&context.client, scope), watcher::Config::default().labels(STORE))
-            .with_config(controller::Config::default().debounce(DEBOUNCE).concurrency(STORES_AT_ONCE))
+            .with_config(controller::Config::default().debounce(DEBOUNCE).concurrency(CONCURRENT_STORES_MAX))
             .run(reconcile, |_, never, _| match *never {}, Arc::clone(&context))
             .for_each(async |result| {
                 if let Err(controller::Error::QueueError(error)) = result {
@@ -70,7 +70,7 @@ async fn reconcile(cached: Arc<MyKeyStore>, context: Arc<Context>) -> Result<con
             store = cached.name_any(),
             "a pass has failed, and is repeated: {error:#}"
         );
-        IN_TROUBLE
+        PAUSE_FAILING
     });
     Ok(controller::Action::requeue(pause))
 }
@@ -80,15 +80,15 @@ async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration
     let stores = api::<MyKeyStore>(&context.client, cached.namespace().as_deref());
     let resource = stores.get_opt(&cached.name_any()).await?;
     let Some(resource) = resource.filter(|resource| resource.metadata.deletion_timestamp.is_none()) else {
-        return Ok(AT_REST);
+        return Ok(PAUSE_IDLE);
     };
     let store = Store::new(resource, context.client.clone(), &context.defaults);
     let observed = observe(&store).await?;
     let mut decision = next(&store.resource.spec, &observed.seen);
-    if let (Phase::Degraded | Phase::Forming, Some(silence)) = (decision.phase, &observed.silence) {
-        decision.message = format!("{}: {}", decision.message, silence.replace("\n ", ""));
+    if let (Phase::Degraded | Phase::Forming, Some(query_error)) = (decision.phase, &observed.query_error) {
+        decision.message = format!("{}: {}", decision.message, query_error.replace("\n ", ""));
     }
-    let decision = carry_out(&store, &observed, decision, context).await;
+    let decision = execute(&store, &observed, decision, context).await;
     context.metrics.passes.get_or_create(&[("phase", format!("{:?}", decision.phase))]).inc();
     let status = status::of(&store, &observed.seen, &decision);
     if status != store.resource.status {
@@ -105,8 +105,8 @@ async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration
             "{}",
             status.message
         );
-        let is_trouble = status.conditions.iter().any(|one| one.type_ == "Degraded" && one.status == "True");
-        let type_ = if is_trouble { EventType::Warning } else { EventType::Normal };
+        let is_degraded = status.conditions.iter().any(|one| one.type_ == "Degraded" && one.status == "True");
+        let type_ = if is_degraded { EventType::Warning } else { EventType::Normal };
         let note = Some(status.message[..status.message.floor_char_boundary(NOTE_BYTES_MAX)].to_owned());
         let event = Event { type_, reason: status.phase, note, action: "Reconcile".into(), secondary: None };
         // A reused recorder would count this event as a repeat of an earlier one, and drop its message.
@@ -115,17 +115,17 @@ async fn pass(cached: &MyKeyStore, context: &Context) -> anyhow::Result<Duration
             .await?;
     }
     Ok(match decision.phase {
-        phase if phase.is_trouble() => IN_TROUBLE,
+        phase if phase.needs_attention() => PAUSE_FAILING,
         _ if has_acted => DEBOUNCE,
-        phase if phase.is_progress() => AT_WORK,
-        _ => AT_REST,
+        phase if phase.is_progress() => PAUSE_BUSY,
+        _ => PAUSE_IDLE,
     })
 }
 
 /// Executes the actions of `decision` in order. Returns `decision`, or the phase `ActionFailed` if an action fails.
 ///
 /// An action that is rejected as outdated skips the remaining actions, and is not a failure.
-async fn carry_out(store: &Store, observed: &Observed, decision: Decision, context: &Context) -> Decision {
+async fn execute(store: &Store, observed: &Observed, decision: Decision, context: &Context) -> Decision {
     for action in &decision.actions {
         tracing::debug!(namespace = store.names.namespace, store = store.names.store, ?action);
         match act(store, observed, action).await {

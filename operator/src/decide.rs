@@ -35,14 +35,14 @@ pub enum Action {
     /// Deletes the `StatefulSet` of a node.
     Stop(Number),
     /// Requests membership changes. The cluster rejects them unless it is still in the given epoch.
-    Change(Vec<Wish>, u64),
+    Change(Vec<ChangeRequest>, u64),
     /// Adds the user `monitor`, for Prometheus.
     AddMonitor,
 }
 
 /// A membership change that the operator requests from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum ChangeRequest {
     /// Sets the zone of a member.
     Place(Number, String),
     /// Assigns partitions to a joining node.
@@ -96,7 +96,7 @@ impl Phase {
 
     /// Whether the store needs the user's attention.
     #[must_use]
-    pub const fn is_trouble(self) -> bool {
+    pub const fn needs_attention(self) -> bool {
         !self.is_progress() && !matches!(self, Self::Available | Self::Paused | Self::Suspended)
     }
 }
@@ -112,13 +112,13 @@ pub struct Decision {
 
 impl Phase {
     /// A decision that only reports this phase.
-    fn says(self, message: impl Into<String>) -> Decision {
+    fn report(self, message: impl Into<String>) -> Decision {
         Decision { phase: self, message: message.into(), actions: Vec::new() }
     }
 
     /// A decision in this phase with `actions`, or `None` if there are no actions.
-    fn does(self, message: impl Into<String>, actions: impl IntoIterator<Item = Action>) -> Option<Decision> {
-        Some(Decision { actions: actions.into_iter().collect(), ..self.says(message) })
+    fn act(self, message: impl Into<String>, actions: impl IntoIterator<Item = Action>) -> Option<Decision> {
+        Some(Decision { actions: actions.into_iter().collect(), ..self.report(message) })
             .filter(|decision| !decision.actions.is_empty())
     }
 }
@@ -131,12 +131,12 @@ type ClusterRule = fn(&Spec, &Seen, &Cluster) -> Option<Decision>;
 const RULES: [Rule; 11] = [
     objects::pause,
     objects::suspend,
-    objects::keep_keys,
-    objects::keep_data,
-    objects::found,
+    objects::require_keys,
+    objects::report_lost_data,
+    objects::bootstrap,
     objects::retire,
     objects::renew,
-    objects::complete,
+    objects::create_missing,
     objects::report_lost_disks,
     objects::expand,
     restarts::repair,
@@ -163,12 +163,12 @@ pub fn next(spec: &Spec, seen: &Seen) -> Decision {
     }
     let Some(cluster) = seen.cluster.as_ref().filter(|cluster| cluster.leader.is_some()) else {
         return restarts::failing(seen).unwrap_or_else(|| match seen.cluster_id {
-            None => Phase::Forming.says("waiting for the nodes to form a cluster"),
-            Some(_) => Phase::Degraded.says("no node answers, or too few to elect a leader"),
+            None => Phase::Forming.report("waiting for the nodes to form a cluster"),
+            Some(_) => Phase::Degraded.report("no node answers, or too few to elect a leader"),
         });
     };
     let decision = CLUSTER_RULES.iter().find_map(|rule| rule(spec, seen, cluster));
-    decision.unwrap_or_else(|| Phase::Available.says("all nodes serve"))
+    decision.unwrap_or_else(|| Phase::Available.report("all nodes serve"))
 }
 
 /// Formats node numbers as `node 2` or `nodes 2, 3`.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const NAME: &str = "mks-operator";
 const PERIOD: Duration = Duration::from_secs(2);
 /// The leader stops if it can't renew the Lease for this time. Other replicas wait longer before they take over.
-const GIVE_UP: Duration = Duration::from_secs(10);
+const RENEW_DEADLINE: Duration = Duration::from_secs(10);
 const EXPIRY: Duration = Duration::from_secs(15);
 
 /// One replica's part in the election.
@@ -45,9 +45,9 @@ impl Candidate {
         loop {
             sleep(PERIOD).await;
             let begun = Instant::now();
-            match timeout_at(renewed + GIVE_UP, self.claim()).await {
+            match timeout_at(renewed + RENEW_DEADLINE, self.claim()).await {
                 Ok(true) => renewed = begun,
-                Ok(false) if renewed.elapsed() < GIVE_UP => {}
+                Ok(false) if renewed.elapsed() < RENEW_DEADLINE => {}
                 _ => return,
             }
         }

@@ -24,7 +24,7 @@ pub(crate) const HTTP_PORT: u16 = 7402;
 pub(crate) const STAGES: [(Stage, &str); 4] =
     [(Stage::Prepared, "prepared"), (Stage::New, "new"), (Stage::Member, "member"), (Stage::Retired, "retired")];
 
-pub(crate) fn stage_word(stage: Stage) -> &'static str {
+pub(crate) fn stage_label(stage: Stage) -> &'static str {
     STAGES[stage as usize].1
 }
 

@@ -1,9 +1,9 @@
 //! Calls the nodes' admin API to read the cluster state and to request changes.
 
-use crate::decide::Wish;
+use crate::decide::ChangeRequest;
 use crate::names::{CLIENT_PORT, MONITOR, Names};
 use crate::resource::Number;
-use crate::seen::{Cluster, Member, Standing};
+use crate::seen::{Cluster, Member, MemberState};
 use futures_util::future::join_all;
 use mks_client::v1::access_client::AccessClient;
 use mks_client::v1::admin_client::AdminClient;
@@ -16,10 +16,10 @@ type Admin = AdminClient<Channel>;
 type Access = AccessClient<Channel>;
 
 /// A node counts as unreachable if all its requests in one pass take longer than this.
-const PATIENCE: Duration = Duration::from_secs(4);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The cluster state as one node reports it, and a client for that node.
-pub(crate) struct Answer {
+pub(crate) struct NodeReport {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
     node: Number,
@@ -28,35 +28,39 @@ pub(crate) struct Answer {
 
 /// Queries all `nodes`, and returns the report of the node that has applied the most of the epoch log. Without any
 /// report, fails with the first node's error if there is one.
-pub(crate) async fn ask_all(names: &Names, nodes: &[Number], tls: Option<ClientTls>) -> Result<Option<Answer>, String> {
+pub(crate) async fn query_all(
+    names: &Names,
+    nodes: &[Number],
+    tls: Option<ClientTls>,
+) -> Result<Option<NodeReport>, String> {
     let credentials = tls.map_or_else(Credentials::default, |tls| Credentials::default().with_tls(tls));
-    let ask = |number: &Number| {
+    let query_node = |number: &Number| {
         let client = Client::new([format!("{}:{CLIENT_PORT}", names.host(Some(*number)))]);
         let client = client.map(|client| client.with_credentials(credentials.clone()));
         async move {
-            let asked = tokio::time::timeout(PATIENCE, ask(client.map_err(|error| error.to_string())?)).await;
-            asked.map_err(|_| "no answer in time".to_owned())?.map_err(|error| error.to_string())
+            let response = tokio::time::timeout(QUERY_TIMEOUT, query(client.map_err(|error| error.to_string())?)).await;
+            response.map_err(|_| "no answer in time".to_owned())?.map_err(|error| error.to_string())
         }
     };
     let (mut answers, mut reasons) = (Vec::new(), Vec::new());
-    for result in join_all(nodes.iter().map(ask)).await {
+    for result in join_all(nodes.iter().map(query_node)).await {
         match result {
             Ok(answer) => answers.extend(answer),
             Err(reason) => reasons.push(reason),
         }
     }
-    let calm: Vec<_> = answers.iter().filter(|answer| answer.cluster.is_calm).map(|answer| answer.node).collect();
+    let stable: Vec<_> = answers.iter().filter(|answer| answer.cluster.is_stable).map(|answer| answer.node).collect();
     let Some(mut latest) = answers.into_iter().max_by_key(|answer| (answer.applied, answer.cluster.leader.is_some()))
     else {
         return reasons.into_iter().next().map_or(Ok(None), Err);
     };
-    latest.cluster.is_calm = latest.cluster.members.keys().all(|member| calm.contains(member));
+    latest.cluster.is_stable = latest.cluster.members.keys().all(|member| stable.contains(member));
     Ok(Some(latest))
 }
 
 /// Queries one node. Returns `None` if its cluster has not formed. The epoch is read first, so that no other field is
 /// older than the epoch.
-async fn ask(client: Client) -> Result<Option<Answer>, Error> {
+async fn query(client: Client) -> Result<Option<NodeReport>, Error> {
     let status = client.status().await?;
     let warns = |code: &str| status.warning_details.iter().any(|warning| warning.code == code);
     if ["STORE_OPENING", "NO_CLUSTER", "FORMING"].into_iter().any(warns) {
@@ -75,13 +79,13 @@ async fn ask(client: Client) -> Result<Option<Answer>, Error> {
         .keyspaces
         .iter()
         .flat_map(|one| [one.keyspace.as_ref().and_then(|keyspace| keyspace.n), one.next.map(|next| next.n)]);
-    let is_calm =
+    let is_stable =
         |member: &v1::MemberStatus| member.alive && member.linked && member.hints == 0 && member.needs_sync == 0;
     let cluster = Cluster {
         id: status.cluster.clone(),
         epoch: status.epoch,
         leader: (log.leader != 0 && !warns("NO_LEADER")).then_some(log.leader),
-        is_calm: status.ready && members.members.iter().all(is_calm),
+        is_stable: status.ready && members.members.iter().all(is_stable),
         members: members.members.iter().map(|one| (one.node, member(one))).collect(),
         removed: members.removed.into_iter().collect(),
         moving: moving(&moves),
@@ -89,17 +93,17 @@ async fn ask(client: Client) -> Result<Option<Answer>, Error> {
         serves: status.ready && !warns("QUORUM_MISSING"),
         lacks_monitor: client.credentials().has_tls() && lacks_monitor(&client).await?,
     };
-    Ok(Some(Answer { cluster, client, node: status.node, applied: log.applied }))
+    Ok(Some(NodeReport { cluster, client, node: status.node, applied: log.applied }))
 }
 
 fn member(status: &v1::MemberStatus) -> Member {
-    let standing = match status.standing() {
-        v1::Standing::Joining => Standing::Joining,
-        v1::Standing::Up | v1::Standing::Unspecified => Standing::Up,
-        v1::Standing::Leaving => Standing::Leaving,
-        v1::Standing::Dead => Standing::Dead,
+    let state = match status.standing() {
+        v1::Standing::Joining => MemberState::Joining,
+        v1::Standing::Up | v1::Standing::Unspecified => MemberState::Up,
+        v1::Standing::Leaving => MemberState::Leaving,
+        v1::Standing::Dead => MemberState::Dead,
     };
-    Member { standing, is_alive: status.alive, has_zone: !status.zone.is_empty() }
+    Member { state, is_alive: status.alive, has_zone: !status.zone.is_empty() }
 }
 
 fn moving(moves: &v1::MovesResponse) -> Option<String> {
@@ -129,15 +133,15 @@ pub(crate) async fn add_monitor(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-pub(crate) async fn change(client: &Client, wishes: &[Wish], epoch: u64) -> Result<(), Error> {
-    let wish = |wish: &Wish| match wish.clone() {
-        Wish::Place(node, zone) => wish::Wish::Zone(v1::PlaceNode { node, zone }),
-        Wish::Accept(node) => wish::Wish::Accept(v1::AcceptNode { node }),
-        Wish::Leave(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: false }),
-        Wish::Forget(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: true }),
-        Wish::Replace { gone, by } => wish::Wish::Replace(v1::ReplaceNode { gone, by }),
+pub(crate) async fn change(client: &Client, changes: &[ChangeRequest], epoch: u64) -> Result<(), Error> {
+    let wish = |wish: &ChangeRequest| match wish.clone() {
+        ChangeRequest::Place(node, zone) => wish::Wish::Zone(v1::PlaceNode { node, zone }),
+        ChangeRequest::Accept(node) => wish::Wish::Accept(v1::AcceptNode { node }),
+        ChangeRequest::Leave(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: false }),
+        ChangeRequest::Forget(node) => wish::Wish::Leave(v1::LeaveNode { node, dead: true }),
+        ChangeRequest::Replace { gone, by } => wish::Wish::Replace(v1::ReplaceNode { gone, by }),
     };
-    let wishes = wishes.iter().map(|one| v1::Wish { wish: Some(wish(one)) }).collect();
+    let wishes = changes.iter().map(|one| v1::Wish { wish: Some(wish(one)) }).collect();
     let request = v1::ChangeMembersRequest { wishes, force: false, planned_in: Some(epoch) };
     let send = |mut admin: Admin| {
         let request = request.clone();

@@ -1,7 +1,7 @@
 //! Builds the Kubernetes objects of a store. Objects with data or keys have no owner reference, so they survive the
 //! deletion of the resource.
 
-use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, STAGE, stage_word};
+use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION, STAGE, stage_label};
 use crate::resource::{Number, Storage};
 use crate::seen::Stage;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ pub(crate) fn budget(names: &Names) -> Value {
 
 pub(crate) fn volume(names: &Names, number: Number, stage: Stage, storage: &Storage) -> Value {
     let mut metadata = metadata(names, Some(number));
-    metadata["labels"][STAGE] = stage_word(stage).into();
+    metadata["labels"][STAGE] = stage_label(stage).into();
     json!({ "metadata": metadata, "spec": {
         "accessModes": ["ReadWriteOnce"],
         "storageClassName": storage.class_name,

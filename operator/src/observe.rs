@@ -24,7 +24,7 @@ pub(crate) struct Observed {
     /// A client for the node that reported `seen.cluster`.
     pub(crate) client: Option<mks_client::Client>,
     /// The error, if no node has reported the cluster state.
-    pub(crate) silence: Option<String>,
+    pub(crate) query_error: Option<String>,
 }
 
 /// Lists a store's objects of the kind `K`, by node number.
@@ -55,7 +55,7 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
     for (number, claim) in claims.iter().filter_map(|(number, claim)| Some(((*number)?, claim))) {
         match volume(claim, &store.resource.spec.storage.size) {
             Some(volume) => _ = seen.volumes.insert(number, volume),
-            None => _ = seen.vanishing.insert(number),
+            None => _ = seen.lost_volumes.insert(number),
         }
     }
     seen.pods = sets.iter().filter_map(|(number, set)| Some(((*number)?, pod(set, pods.get(number))))).collect();
@@ -64,26 +64,26 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
 
     let running = seen.pods.iter().filter(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
     let running: Vec<_> = running.map(|(number, _)| *number).collect();
-    let asked = match secrets.admin().transpose() {
-        Ok(tls) => nodes::ask_all(&store.names, &running, tls).await,
+    let report = match secrets.admin().transpose() {
+        Ok(tls) => nodes::query_all(&store.names, &running, tls).await,
         Err(error) => Err(format!("the certificate of admin can't be used: {error}")),
     };
-    let silence = asked.as_ref().err().cloned();
-    let (cluster, client) = asked.ok().flatten().map(|answer| (answer.cluster, answer.client)).unzip();
+    let query_error = report.as_ref().err().cloned();
+    let (cluster, client) = report.ok().flatten().map(|answer| (answer.cluster, answer.client)).unzip();
     for (number, _) in cluster.iter().flat_map(|cluster| &cluster.members).filter(|(_, member)| !member.has_zone) {
-        if let (Some(ours), Some(theirs)) = (seen.pods.get_mut(number), pods.get(&Some(*number))) {
-            ours.zone = zone(store, theirs).await?;
+        if let (Some(observed), Some(kube_pod)) = (seen.pods.get_mut(number), pods.get(&Some(*number))) {
+            observed.zone = zone(store, kube_pod).await?;
         }
     }
-    Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, client, silence })
+    Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, client, query_error })
 }
 
 /// Returns `None` if the claim is being deleted or its disk is gone. A claim without a stage label may have data, so it
 /// counts as a member's.
 fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
-    let word = claim.labels().get(STAGE).map(String::as_str);
-    let stage = STAGES.into_iter().find(|(_, known)| Some(*known) == word).map_or(Stage::Member, |(stage, _)| stage);
+    let label = claim.labels().get(STAGE).map(String::as_str);
+    let stage = STAGES.into_iter().find(|(_, known)| Some(*known) == label).map_or(Stage::Member, |(stage, _)| stage);
     let size = || objects::bytes(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0);
     // Only a bound claim can grow.
     let is_small = phase == Some("Bound") && size().zip(objects::bytes(wanted)).is_some_and(|(has, wants)| has < wants);
@@ -92,9 +92,9 @@ fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
 
 fn pod(set: &StatefulSet, pod: Option<&core::Pod>) -> Pod {
     let revision = set.annotations().get(REVISION);
-    let is_settled = set.status.as_ref().and_then(|status| status.observed_generation) == set.metadata.generation;
+    let is_observed = set.status.as_ref().and_then(|status| status.observed_generation) == set.metadata.generation;
     let is_current = |pod: &&core::Pod| {
-        is_settled && pod.metadata.deletion_timestamp.is_none() && pod.annotations().get(REVISION) == revision
+        is_observed && pod.metadata.deletion_timestamp.is_none() && pod.annotations().get(REVISION) == revision
     };
     let health = pod.filter(is_current).and_then(|pod| pod.status.as_ref()).map_or(Health::Starting, health);
     Pod { revision: revision.cloned().unwrap_or_default(), health, zone: None }

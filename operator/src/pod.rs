@@ -25,9 +25,9 @@ impl Template<'_> {
     /// no store.
     pub(crate) fn revision(&self) -> String {
         let Spec { security, config, resources, pod_template, restarted_at, .. } = self.spec;
-        let mut said = json!([self.image, security, config, resources, pod_template, restarted_at]);
-        said.sort_all_objects();
-        blake3::hash(said.to_string().as_bytes()).to_hex()[..16].to_owned()
+        let mut inputs = json!([self.image, security, config, resources, pod_template, restarted_at]);
+        inputs.sort_all_objects();
+        blake3::hash(inputs.to_string().as_bytes()).to_hex()[..16].to_owned()
     }
 
     pub(crate) fn of(&self, number: Number, seen: &Seen) -> Value {
@@ -151,19 +151,19 @@ mod tests {
     use super::*;
     use crate::names::NODE;
 
-    fn with<T>(spec: Value, look: impl FnOnce(Template<'_>) -> T) -> T {
+    fn with<T>(spec: Value, check: impl FnOnce(Template<'_>) -> T) -> T {
         let (names, spec) =
             (Names { namespace: "shop".into(), store: "store".into() }, serde_json::from_value(spec).unwrap());
-        look(Template { names: &names, spec: &spec, image: "mks:1", fs_group: None })
+        check(Template { names: &names, spec: &spec, image: "mks:1", fs_group: None })
     }
 
     /// A changed digest would restart all stores when the operator is upgraded.
     #[test]
     fn the_revision_never_changes_and_ignores_what_needs_no_restart() {
         let revision = |spec| with(spec, |template| template.revision());
-        let said = br#"["mks:1","None",{"a":{"b":{"c":1,"d":2}}},null,null,null]"#;
+        let inputs = br#"["mks:1","None",{"a":{"b":{"c":1,"d":2}}},null,null,null]"#;
         let config = json!({ "a": { "b": { "d": 2, "c": 1 } } });
-        assert_eq!(revision(json!({ "size": 9, "lost": [1], "config": config })), blake3::hash(said).to_hex()[..16]);
+        assert_eq!(revision(json!({ "size": 9, "lost": [1], "config": config })), blake3::hash(inputs).to_hex()[..16]);
         assert_ne!(revision(json!({ "restartedAt": "today" })), revision(json!({})));
     }
 

@@ -26,8 +26,8 @@ const FILES: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 /// reads files.
 pub(crate) struct Secrets {
     found: BTreeMap<Secret, core::Secret>,
-    home: TempDir,
-    are_ours: bool,
+    directory: TempDir,
+    are_managed: bool,
 }
 
 impl Secrets {
@@ -41,7 +41,7 @@ impl Secrets {
         let names: Vec<_> = wanted.iter().map(|secret| store.names.secret(*secret)).collect();
         let all = try_join_all(names.iter().map(|name| api.get_opt(name))).await?;
         let found = wanted.into_iter().zip(all).filter_map(|(secret, found)| Some((secret, found?))).collect();
-        let secrets = Self { found, home: TempDir::new()?, are_ours: security == Security::Managed };
+        let secrets = Self { found, directory: TempDir::new()?, are_managed: security == Security::Managed };
         secrets.save().context("can't write to the temporary directory")?;
         Ok(secrets)
     }
@@ -64,7 +64,7 @@ impl Secrets {
     }
 
     fn path(&self, secret: Secret, name: &str) -> PathBuf {
-        self.home.path().join(format!("{secret:?}-{name}"))
+        self.directory.path().join(format!("{secret:?}-{name}"))
     }
 
     fn identity(&self, secret: Secret) -> Identity {
@@ -76,7 +76,7 @@ impl Secrets {
     }
 
     pub(crate) fn freshness(&self) -> BTreeMap<Secret, Freshness> {
-        let is_due = |secret| self.are_ours && secret != Secret::Key && self.is_good(secret) != Some(true);
+        let is_due = |secret| self.are_managed && secret != Secret::Key && self.is_good(secret) != Some(true);
         self.found
             .keys()
             .map(|&secret| (secret, if is_due(secret) { Freshness::Due } else { Freshness::Fresh }))

@@ -24,7 +24,7 @@ pub struct Seen {
     /// The volumes that exist and are not being deleted.
     pub volumes: BTreeMap<Number, Volume>,
     /// Numbers of volumes that are being deleted, or whose disk is gone.
-    pub vanishing: BTreeSet<Number>,
+    pub lost_volumes: BTreeSet<Number>,
     /// The `StatefulSet` of each node.
     pub pods: BTreeMap<Number, Pod>,
     /// The cluster state. `None` if no node responds, or the cluster has not formed.
@@ -120,7 +120,7 @@ pub struct Cluster {
     /// The largest N of a keyspace.
     pub copies: usize,
     /// Whether every member has responded, reaches all other members, and has no pending hints or repairs.
-    pub is_calm: bool,
+    pub is_stable: bool,
     /// Whether every partition has a quorum.
     pub serves: bool,
     /// Whether the store uses TLS, and has no user `monitor` yet.
@@ -130,7 +130,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The member's state in the epoch log.
-    pub standing: Standing,
+    pub state: MemberState,
     /// Whether the member responds to gossip.
     pub is_alive: bool,
     pub has_zone: bool,
@@ -138,7 +138,7 @@ pub struct Member {
 
 /// The state of a member in the epoch log. It mirrors the enum Standing of admin.proto.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberState {
     /// The member owns no partitions yet.
     Joining,
     /// The member owns its share of the partitions.
@@ -162,7 +162,7 @@ impl Seen {
 
     /// Whether a node of this store may ever have run.
     #[must_use]
-    pub fn was_founded(&self) -> bool {
+    pub fn was_bootstrapped(&self) -> bool {
         let was_used = self.volumes.values().any(|volume| volume.stage != Stage::Prepared);
         was_used || self.cluster_id.is_some() || !self.pods.is_empty()
     }
@@ -171,7 +171,7 @@ impl Seen {
 impl Cluster {
     /// The members in the given state, in ascending order.
     #[must_use]
-    pub fn with(&self, standing: Standing) -> Vec<Number> {
-        self.members.iter().filter(|(_, member)| member.standing == standing).map(|(number, _)| *number).collect()
+    pub fn with(&self, state: MemberState) -> Vec<Number> {
+        self.members.iter().filter(|(_, member)| member.state == state).map(|(number, _)| *number).collect()
     }
 }

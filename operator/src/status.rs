@@ -12,9 +12,9 @@ const STARTS_PODS: [Phase; 3] = [Phase::Forming, Phase::Restarting, Phase::Updat
 
 pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
     let (before, generation) = (&store.resource.status, store.resource.metadata.generation);
-    let goes_on =
+    let continued =
         STARTS_PODS.into_iter().find(|phase| decision.phase == Phase::Degraded && format!("{phase:?}") == before.phase);
-    let phase = goes_on.unwrap_or(decision.phase);
+    let phase = continued.unwrap_or(decision.phase);
     let (reason, message) =
         (format!("{phase:?}"), decision.message.replace("NAME-", &format!("{}-", store.names.store)));
     let condition = |(name, holds): (&str, bool)| {
@@ -34,7 +34,7 @@ pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
         ("Ready", phase == Phase::Available),
         ("Available", seen.cluster.as_ref().is_some_and(|cluster| cluster.serves)),
         ("Rollout", phase.is_progress()),
-        ("Degraded", phase.is_trouble()),
+        ("Degraded", phase.needs_attention()),
     ];
     Status {
         observed_generation: generation,

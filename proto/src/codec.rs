@@ -59,7 +59,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        let path = items_of::<U>();
+        let path = item_path::<U>();
         if !path.is_empty() && count(buffer.chunk(), path) > ITEMS_MAX {
             let message =
                 format!("the message has more than {ITEMS_MAX} items, so nothing was done; send several messages");
@@ -74,7 +74,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     }
 }
 
-fn items_of<U: 'static>() -> &'static [usize] {
+fn item_path<U: 'static>() -> &'static [usize] {
     match TypeId::of::<U>() {
         id if id == TypeId::of::<SessionRequest>() => &SESSION_ITEMS,
         id if id == TypeId::of::<BatchRequest>() => &BATCH_ITEMS,
@@ -117,13 +117,13 @@ mod tests {
 
     #[test]
     fn items_are_counted_at_every_nesting_level() {
-        assert_eq!(count(&batch(3).encode_to_vec(), items_of::<BatchRequest>()), 3);
+        assert_eq!(count(&batch(3).encode_to_vec(), item_path::<BatchRequest>()), 3);
         let operation = |operation| SessionOperation { id: 7, operation: Some(operation) };
         let gets = (0..4).map(|_| operation(Operation::Get(GetRequest::default())));
         let operations = gets.chain([operation(Operation::Batch(batch(5)))]).collect();
         let session = SessionRequest { operations }.encode_to_vec();
-        assert_eq!(count(&session, items_of::<SessionRequest>()), 5 + 1 + 5, "a batch is an item as well");
-        assert_eq!(items_of::<GetRequest>(), [0; 0]);
+        assert_eq!(count(&session, item_path::<SessionRequest>()), 5 + 1 + 5, "a batch is an item as well");
+        assert_eq!(item_path::<GetRequest>(), [0; 0]);
     }
 
     #[test]

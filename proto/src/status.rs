@@ -40,8 +40,8 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
         rest.context.clear();
     }
     // Base64 turns three bytes of details into four header bytes. Eight bytes are reserved for length prefixes.
-    let room = STATUS_BYTES_MAX.saturating_sub(header_bytes(&message, &encode(&message, &rest)));
-    rest.message = shortened(&detail.message, (room / 4 * 3).saturating_sub(8));
+    let free_bytes = STATUS_BYTES_MAX.saturating_sub(header_bytes(&message, &encode(&message, &rest)));
+    rest.message = shortened(&detail.message, (free_bytes / 4 * 3).saturating_sub(8));
     Status::with_details(Code::from_i32(code), message.clone(), encode(&message, &rest).into())
 }
 

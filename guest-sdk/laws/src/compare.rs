@@ -1,7 +1,7 @@
 //! Differential testing of two resolvers, such as two versions of a plugin or its ports to two languages.
 
 use crate::history::History;
-use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
+use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
 use crate::record::{Answer, Version};
 use crate::resolver::{Checker, Resolver, conflict, describe, simpler};
 use crate::shrink::shrink;
@@ -23,8 +23,8 @@ pub fn compare_resolvers(
     while passed.cases < options.cases && !options.is_late() {
         let seed = options.seed.wrapping_add(passed.cases.into());
         let history = first.generate(seed, sees_values);
-        if let Some(breach) = differ(&history) {
-            return Err(Box::new(shrink((history, breach), seed, options, simpler, describe, differ)));
+        if let Some(violation) = differ(&history) {
+            return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, differ)));
         }
         passed.cases += 1;
         passed.writes += history.writes().count() as u64;
@@ -36,11 +36,11 @@ fn differ(
     first: &Checker<'_, impl Resolver>,
     second: &Checker<'_, impl Resolver>,
     conflict: &[Version],
-) -> Result<(), Breach> {
+) -> Result<(), Violation> {
     if conflict.len() < 2 {
         return Ok(());
     }
-    let (ours, theirs) = (first.settle(Life::Fresh, conflict)?, second.settle(Life::Fresh, conflict)?);
+    let (ours, theirs) = (first.resolve(Life::Fresh, conflict)?, second.resolve(Life::Fresh, conflict)?);
     let reason = || format!("the first plugin answers {}, the second one {}", text(&ours), text(&theirs));
     ensure(ours == theirs, Law::Equivalence, reason)
 }

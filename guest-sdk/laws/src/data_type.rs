@@ -1,7 +1,7 @@
 //! Checks the laws of data types on histories of operations.
 
-use crate::history::{CLOCK_START, History, Play, name};
-use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
+use crate::history::{CLOCK_START, History, Simulation, name};
+use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
 use crate::random::Random;
 use crate::shrink::shrink;
 use std::cell::Cell;
@@ -41,7 +41,7 @@ pub struct Effect {
 
 /// The result of a plugin call. The outer error is a plugin failure, such as a trap, a timeout or a malformed result.
 /// The inner error is the plugin's rejection of the input.
-type Said<T> = Result<Result<T, String>, String>;
+type CallResult<T> = Result<Result<T, String>, String>;
 
 /// A data type under test.
 pub trait DataType {
@@ -49,25 +49,25 @@ pub trait DataType {
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the operation.
-    fn update(&self, life: Life, update: &Update<'_>) -> Said<Effect>;
+    fn update(&self, life: Life, update: &Update<'_>) -> CallResult<Effect>;
 
     /// Returns the join of the states.
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
-    fn merge(&self, life: Life, states: &[&[u8]]) -> Said<Vec<u8>>;
+    fn merge(&self, life: Life, states: &[&[u8]]) -> CallResult<Vec<u8>>;
 
     /// Evaluates a query against a state.
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the query.
-    fn query(&self, life: Life, state: &[u8], question: &[u8]) -> Said<Vec<u8>>;
+    fn query(&self, life: Life, state: &[u8], question: &[u8]) -> CallResult<Vec<u8>>;
 
     /// Checks that the bytes are a valid state.
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the state is invalid.
-    fn validate(&self, life: Life, state: &[u8]) -> Said<()>;
+    fn validate(&self, life: Life, state: &[u8]) -> CallResult<()>;
 
     /// Generates a typical operation, or `None` to let the checker generate the operation.
     ///
@@ -82,7 +82,7 @@ pub trait DataType {
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
-    fn diff(&self, _life: Life, _ours: &[u8], _theirs: &[u8]) -> Option<Said<Option<Vec<u8>>>> {
+    fn diff(&self, _life: Life, _ours: &[u8], _theirs: &[u8]) -> Option<CallResult<Option<Vec<u8>>>> {
         None
     }
 }
@@ -97,8 +97,8 @@ pub fn check_data_type(data_type: &impl DataType, options: &Options) -> Result<P
     while cases < options.cases && !options.is_late() {
         let seed = options.seed.wrapping_add(cases.into());
         let history = checker.generate(seed);
-        if let Err(breach) = checker.run(&history) {
-            return Err(Box::new(shrink((history, breach), seed, options, simpler, describe, |history| {
+        if let Err(violation) = checker.run(&history) {
+            return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
                 checker.run(history).err()
             })));
         }
@@ -129,24 +129,26 @@ impl<D: DataType> Checker<'_, D> {
         })
     }
 
-    fn run(&self, history: &History<Operation>) -> Result<(), Breach> {
+    fn run(&self, history: &History<Operation>) -> Result<(), Violation> {
         let states = vec![None; history.replicas.into()];
         let mut replicas = Replicas { checker: self, deltas: states.clone(), states, counter: 0, now: CLOCK_START };
-        replicas.play(history)?;
+        replicas.run(history)?;
         let Replicas { states, deltas, .. } = replicas;
         for (other, state) in states.iter().enumerate() {
-            let reason = || format!("A ends with {}, {} with {}", maybe(&states[0]), name(small(other)), maybe(state));
+            let reason =
+                || format!("A ends with {}, {} with {}", show_state(&states[0]), name(to_u8(other)), show_state(state));
             ensure(*state == states[0], Law::Convergence, reason)?;
-            let reason = || format!("with deltas alone {}, with states {}", maybe(&deltas[other]), maybe(&states[0]));
+            let reason =
+                || format!("with deltas alone {}, with states {}", show_state(&deltas[other]), show_state(&states[0]));
             ensure(deltas[other] == states[0], Law::Delta, reason)?;
         }
         let Some(state) = &states[0] else { return Ok(()) };
-        self.questions(state)?;
-        self.damage(state)
+        self.check_queries(state)?;
+        self.check_corrupt_states(state)
     }
 
     /// Checks that `query` is deterministic and stateless.
-    fn questions(&self, state: &[u8]) -> Result<(), Breach> {
+    fn check_queries(&self, state: &[u8]) -> Result<(), Violation> {
         let fresh = self.data_type.query(Life::Fresh, state, b"").map_err(failed)?;
         let again = self.data_type.query(Life::Fresh, state, b"").map_err(failed)?;
         ensure(fresh == again, Law::Function, || format!("query: once {fresh:?}, once {again:?}"))?;
@@ -155,7 +157,7 @@ impl<D: DataType> Checker<'_, D> {
     }
 
     /// Checks that corrupt states cause no trap. If `validate` accepts such a state, `merge` must return it unchanged.
-    fn damage(&self, state: &[u8]) -> Result<(), Breach> {
+    fn check_corrupt_states(&self, state: &[u8]) -> Result<(), Violation> {
         let mut random = Random::new(state.len() as u64);
         let mut flipped = state.to_vec();
         let at = usize::try_from(random.below(state.len() as u64)).unwrap_or(0);
@@ -172,13 +174,13 @@ impl<D: DataType> Checker<'_, D> {
         Ok(())
     }
 
-    fn merge(&self, what: &str, states: &[&[u8]]) -> Result<Vec<u8>, Breach> {
+    fn merge(&self, what: &str, states: &[&[u8]]) -> Result<Vec<u8>, Violation> {
         let merged = self.data_type.merge(Life::Fresh, states).map_err(failed)?;
-        merged.map_err(|reason| Breach { law: Law::Validity, reason: format!("merge refuses {what}: {reason}") })
+        merged.map_err(|reason| Violation { law: Law::Validity, reason: format!("merge refuses {what}: {reason}") })
     }
 
     /// Merges two states and checks every law that applies to a single merge.
-    fn join(&self, a: &[u8], b: &[u8]) -> Result<Vec<u8>, Breach> {
+    fn join(&self, a: &[u8], b: &[u8]) -> Result<Vec<u8>, Violation> {
         let both =
             |both: &[u8], other: &[u8]| format!("a = {}, b = {}: {} and {}", show(a), show(b), show(both), show(other));
         let ab = self.merge("states of its own", &[a, b])?;
@@ -199,22 +201,22 @@ impl<D: DataType> Checker<'_, D> {
         let most = a.len() + b.len() + MERGE_SLACK_BYTES;
         let reason = || format!("{} and {} bytes make {}", a.len(), b.len(), ab.len());
         ensure(ab.len() <= most, Law::Growth, reason)?;
-        self.accepts("a merged state", &ab)?;
-        self.compare(a, b, &ab)?;
+        self.check_valid("a merged state", &ab)?;
+        self.check_summaries(a, b, &ab)?;
         Ok(ab)
     }
 
-    fn accepts(&self, what: &str, state: &[u8]) -> Result<(), Breach> {
+    fn check_valid(&self, what: &str, state: &[u8]) -> Result<(), Violation> {
         let accepted = self.data_type.validate(Life::Fresh, state).map_err(failed)?;
         let refusal = accepted.err().unwrap_or_default();
         ensure(refusal.is_empty(), Law::Validity, || format!("validate refuses {what} {}: {refusal}", show(state)))
     }
 
     /// Checks the summary law, if the data type supports summaries. `both` is the join of `a` and `b`.
-    fn compare(&self, a: &[u8], b: &[u8], both: &[u8]) -> Result<(), Breach> {
+    fn check_summaries(&self, a: &[u8], b: &[u8], both: &[u8]) -> Result<(), Violation> {
         for (ours, theirs) in [(a, b), (both, both)] {
             let Some(diff) = self.data_type.diff(Life::Fresh, ours, theirs) else { return Ok(()) };
-            let refused = |reason| Breach { law: Law::Validity, reason };
+            let refused = |reason| Violation { law: Law::Validity, reason };
             let Some(diff) = diff.map_err(failed)?.map_err(refused)? else {
                 let reason = || format!("{} lacks something of {}, and diff is none", show(theirs), show(ours));
                 ensure(theirs == both, Law::Summary, reason)?;
@@ -230,15 +232,15 @@ impl<D: DataType> Checker<'_, D> {
     }
 }
 
-fn failed(reason: String) -> Breach {
-    Breach { law: Law::Answer, reason }
+fn failed(reason: String) -> Violation {
+    Violation { law: Law::Answer, reason }
 }
 
-fn maybe(state: &Option<Vec<u8>>) -> String {
+fn show_state(state: &Option<Vec<u8>>) -> String {
     state.as_deref().map_or("nothing".into(), show)
 }
 
-fn small(index: usize) -> u8 {
+fn to_u8(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }
 
@@ -253,7 +255,7 @@ struct Replicas<'a, D> {
 
 impl<D: DataType> Replicas<'_, D> {
     /// Merges a delta into the delta-only state of every replica.
-    fn spread(&mut self, delta: &[u8]) -> Result<(), Breach> {
+    fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {
                 Some(state) => self.checker.merge("a delta", &[delta, state])?,
@@ -264,11 +266,11 @@ impl<D: DataType> Replicas<'_, D> {
     }
 }
 
-impl<D: DataType> Play<Operation> for Replicas<'_, D> {
-    type Mail = Option<Vec<u8>>;
-    type Stop = Breach;
+impl<D: DataType> Simulation<Operation> for Replicas<'_, D> {
+    type Message = Option<Vec<u8>>;
+    type Error = Violation;
 
-    fn write(&mut self, at: u8, Operation { op, later }: &Operation) -> Result<(), Breach> {
+    fn write(&mut self, at: u8, Operation { op, later }: &Operation) -> Result<(), Violation> {
         let Checker { data_type, writes, refused } = self.checker;
         self.counter += 1;
         self.now += later;
@@ -285,7 +287,7 @@ impl<D: DataType> Play<Operation> for Replicas<'_, D> {
             refused.set(refused.get() + 1);
             return Ok(());
         };
-        self.checker.accepts("an updated state", &state)?;
+        self.checker.check_valid("an updated state", &state)?;
         let most = old.as_ref().map_or(0, Vec::len) + 4 * op.len() + UPDATE_SLACK_BYTES;
         ensure(state.len() <= most, Law::Growth, || format!("{} bytes after an update", state.len()))?;
         if let Some(old) = &old {
@@ -294,25 +296,26 @@ impl<D: DataType> Play<Operation> for Replicas<'_, D> {
             ensure(inflated == state, Law::Inflation, reason)?;
         }
         if let Some(delta) = &delta {
-            self.checker.accepts("a delta", delta)?;
+            self.checker.check_valid("a delta", delta)?;
             let parts: Vec<&[u8]> = old.iter().map(Vec::as_slice).chain([delta.as_slice()]).collect();
             let grown = self.checker.merge("a delta", &parts)?;
-            let reason = || format!("{} and {} make {}, not {}", maybe(&old), show(delta), show(&grown), show(&state));
+            let reason =
+                || format!("{} and {} make {}, not {}", show_state(&old), show(delta), show(&grown), show(&state));
             ensure(grown == state, Law::Delta, reason)?;
         }
         let same = self.checker.merge("a state twice", &[&state, &state])?;
         ensure(same == state, Law::Repetition, || format!("{} twice is {}", show(&state), show(&same)))?;
-        self.spread(delta.as_ref().unwrap_or(&state))?;
+        self.broadcast(delta.as_ref().unwrap_or(&state))?;
         self.states[usize::from(at)] = Some(state);
         Ok(())
     }
 
-    fn mail(&self, from: u8) -> Option<Vec<u8>> {
+    fn message(&self, from: u8) -> Option<Vec<u8>> {
         self.states[usize::from(from)].clone()
     }
 
-    fn receive(&mut self, to: u8, mail: &Option<Vec<u8>>) -> Result<(), Breach> {
-        let Some(theirs) = mail else { return Ok(()) };
+    fn receive(&mut self, to: u8, message: &Option<Vec<u8>>) -> Result<(), Violation> {
+        let Some(theirs) = message else { return Ok(()) };
         let held = &mut self.states[usize::from(to)];
         let joined = match held.as_deref() {
             Some(ours) if ours == theirs => return Ok(()),
@@ -320,14 +323,14 @@ impl<D: DataType> Play<Operation> for Replicas<'_, D> {
             None => theirs.clone(),
         };
         *held = Some(joined);
-        self.grouped()
+        self.check_grouping()
     }
 }
 
 impl<D: DataType> Replicas<'_, D> {
     /// Checks associativity: merging three distinct states from the left, from the right and in one call must give the
     /// same result.
-    fn grouped(&self) -> Result<(), Breach> {
+    fn check_grouping(&self) -> Result<(), Violation> {
         let mut states: Vec<&[u8]> = self.states.iter().flatten().map(Vec::as_slice).collect();
         states.sort_unstable();
         states.dedup();
@@ -375,18 +378,18 @@ mod tests {
         U: Fn(&Update<'_>) -> String,
         M: Fn(&str, &str) -> String,
     {
-        fn update(&self, _: Life, update: &Update<'_>) -> Said<Effect> {
+        fn update(&self, _: Life, update: &Update<'_>) -> CallResult<Effect> {
             Ok(Ok(Effect { state: (self.0)(update).into_bytes(), delta: None, reply: None }))
         }
-        fn merge(&self, _: Life, states: &[&[u8]]) -> Said<Vec<u8>> {
+        fn merge(&self, _: Life, states: &[&[u8]]) -> CallResult<Vec<u8>> {
             let mut states = states.iter().map(|state| text(state).to_owned());
             let first = states.next().unwrap_or_default();
             Ok(Ok(states.fold(first, |a, b| (self.1)(&a, &b)).into_bytes()))
         }
-        fn query(&self, _: Life, state: &[u8], _: &[u8]) -> Said<Vec<u8>> {
+        fn query(&self, _: Life, state: &[u8], _: &[u8]) -> CallResult<Vec<u8>> {
             Ok(Ok(state.to_vec()))
         }
-        fn validate(&self, _: Life, state: &[u8]) -> Said<()> {
+        fn validate(&self, _: Life, state: &[u8]) -> CallResult<()> {
             Ok(std::str::from_utf8(state).map(drop).map_err(|error| error.to_string()))
         }
         fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String> {
@@ -446,18 +449,18 @@ mod tests {
     fn a_counter_with_an_entry_per_node_satisfies_the_laws() {
         struct Counter;
         impl DataType for Counter {
-            fn update(&self, _: Life, update: &Update<'_>) -> Said<Effect> {
+            fn update(&self, _: Life, update: &Update<'_>) -> CallResult<Effect> {
                 let delta = counts(&counted(update)).remove(&update.node).map(|n| format!("{}:{n}", update.node));
                 let delta = delta.map(String::into_bytes);
                 Ok(Ok(Effect { state: counted(update).into_bytes(), delta, reply: None }))
             }
-            fn merge(&self, life: Life, states: &[&[u8]]) -> Said<Vec<u8>> {
+            fn merge(&self, life: Life, states: &[&[u8]]) -> CallResult<Vec<u8>> {
                 By(counted, joined).merge(life, states)
             }
-            fn query(&self, _: Life, state: &[u8], _: &[u8]) -> Said<Vec<u8>> {
+            fn query(&self, _: Life, state: &[u8], _: &[u8]) -> CallResult<Vec<u8>> {
                 Ok(Ok(counts(text(state)).values().sum::<u64>().to_string().into_bytes()))
             }
-            fn validate(&self, _: Life, state: &[u8]) -> Said<()> {
+            fn validate(&self, _: Life, state: &[u8]) -> CallResult<()> {
                 let sound = written(&counts(text(state))).as_bytes() == state;
                 Ok(if sound { Ok(()) } else { Err("no counter".into()) })
             }

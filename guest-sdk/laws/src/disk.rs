@@ -28,31 +28,31 @@ pub enum DiskError {
 struct State {
     files: Vec<File>,
     names: BTreeMap<String, usize>,
-    kept_names: BTreeMap<String, usize>,
+    synced_names: BTreeMap<String, usize>,
     /// The number of bytes that can still be written, or `None` if unlimited.
-    room: Option<usize>,
+    free_bytes: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct File {
     bytes: Vec<u8>,
-    kept: Vec<u8>,
+    synced: Vec<u8>,
 }
 
 impl File {
     /// Simulates a torn write: a random prefix of the unsynced bytes reaches the disk, with some sectors zeroed.
     fn tear(&mut self, random: &mut Random) {
-        if !self.bytes.starts_with(&self.kept) {
+        if !self.bytes.starts_with(&self.synced) {
             // The file was truncated since the last sync, so keep either its old or its new contents.
             if random.one_in(2) {
-                self.kept.clone_from(&self.bytes);
+                self.synced.clone_from(&self.bytes);
             }
             return;
         }
-        let mut end = self.bytes.split_off(self.kept.len());
+        let mut end = self.bytes.split_off(self.synced.len());
         end.truncate(random.below(end.len() as u64 + 1) as usize);
         end.chunks_mut(SECTOR).filter(|_| random.one_in(8)).for_each(|sector| sector.fill(0));
-        self.kept.append(&mut end);
+        self.synced.append(&mut end);
     }
 }
 
@@ -71,26 +71,26 @@ impl Disk {
     /// Syncs all files and the directory, as a node does to make a batch durable.
     pub fn sync_all(&self) {
         let state = &mut *self.state();
-        state.kept_names.clone_from(&state.names);
-        state.files.iter_mut().for_each(|file| file.kept.clone_from(&file.bytes));
+        state.synced_names.clone_from(&state.names);
+        state.files.iter_mut().for_each(|file| file.synced.clone_from(&file.bytes));
     }
 
     /// Simulates a power cut, which discards all unsynced data. With `torn`, a random part of the unsynced file
     /// contents survives.
     pub fn cut_power(&self, mut torn: Option<&mut Random>) {
         let state = &mut *self.state();
-        state.names.clone_from(&state.kept_names);
+        state.names.clone_from(&state.synced_names);
         for file in &mut state.files {
             if let Some(random) = torn.as_deref_mut() {
                 file.tear(random);
             }
-            file.bytes.clone_from(&file.kept);
+            file.bytes.clone_from(&file.synced);
         }
     }
 
     /// Sets the number of bytes that can still be written. `None` removes the limit.
     pub fn limit(&self, bytes: Option<usize>) {
-        self.state().room = bytes;
+        self.state().free_bytes = bytes;
     }
 
     /// Modifies the bytes of a file directly, to simulate silent corruption.
@@ -131,8 +131,8 @@ impl Disk {
 
     pub fn append(&self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
         let state = &mut *self.state();
-        if let Some(room) = &mut state.room {
-            *room = room.checked_sub(bytes.len()).ok_or(DiskError::Full)?;
+        if let Some(free_bytes) = &mut state.free_bytes {
+            *free_bytes = free_bytes.checked_sub(bytes.len()).ok_or(DiskError::Full)?;
         }
         state.file(name)?.bytes.extend_from_slice(bytes);
         Ok(())
@@ -157,13 +157,13 @@ impl Disk {
     pub fn sync(&self, name: &str) -> Result<(), DiskError> {
         let state = &mut *self.state();
         let file = state.file(name)?;
-        file.kept.clone_from(&file.bytes);
+        file.synced.clone_from(&file.bytes);
         Ok(())
     }
 
     pub fn sync_names(&self) -> Result<(), DiskError> {
         let state = &mut *self.state();
-        state.kept_names.clone_from(&state.names);
+        state.synced_names.clone_from(&state.names);
         Ok(())
     }
 }

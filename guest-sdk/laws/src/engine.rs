@@ -1,7 +1,7 @@
 //! Checks storage engines against a model, on histories of batches, reads, restarts, full disks and power cuts.
 
 use crate::disk::Disk;
-use crate::law::{Breach, Broken, Law, Options, Passed, ensure, show};
+use crate::law::{Broken, Law, Options, Passed, Violation, ensure, show};
 use crate::random::Random;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -69,8 +69,8 @@ pub fn check_engine<E: Engine>(
         let seed = options.seed.wrapping_add(passed.cases.into());
         let mut random = Random::new(seed);
         let steps: Vec<Step> = (0..=random.below(STEPS_MAX)).map(|_| Step::generate(&mut random)).collect();
-        if let Err(breach) = run(open, &steps) {
-            return Err(Box::new(shrink(open, steps, breach, seed, options)));
+        if let Err(violation) = run(open, &steps) {
+            return Err(Box::new(shrink(open, steps, violation, seed, options)));
         }
         passed.cases += 1;
         passed.writes += steps.iter().filter(|step| matches!(step, Step::Write(_))).count() as u64;
@@ -83,7 +83,7 @@ pub fn check_engine<E: Engine>(
 fn shrink<E: Engine>(
     open: &dyn Fn(&Disk) -> Result<E, String>,
     mut steps: Vec<Step>,
-    mut breach: Breach,
+    mut violation: Violation,
     seed: u64,
     options: &Options,
 ) -> Broken {
@@ -95,14 +95,14 @@ fn shrink<E: Engine>(
             let end = steps.len().min(at + dropped);
             let fewer = [&steps[..at], &steps[end..]].concat();
             match run(open, &fewer) {
-                Err(smaller) if smaller.law == breach.law => (steps, breach) = (fewer, smaller),
+                Err(smaller) if smaller.law == violation.law => (steps, violation) = (fewer, smaller),
                 _ => at = end,
             }
         }
         dropped /= 2;
     }
     let history = steps.iter().map(|step| format!("{step}\n")).collect();
-    Broken { law: breach.law, seed, cases: 1, reason: breach.reason, history, dropped: before - steps.len() }
+    Broken { law: violation.law, seed, cases: 1, reason: violation.reason, history, dropped: before - steps.len() }
 }
 
 /// One event in a history.
@@ -128,7 +128,7 @@ impl fmt::Display for Step {
         let changes = |batch: &[Change]| batch.iter().map(describe).collect::<Vec<_>>().join(", ");
         match self {
             Self::Write(batch) => write!(f, "write [{}]", changes(batch)),
-            Self::WriteFull(batch, room) => write!(f, "write [{}] with {room} bytes free", changes(batch)),
+            Self::WriteFull(batch, free_bytes) => write!(f, "write [{}] with {free_bytes} bytes free", changes(batch)),
             Self::Get(table, key) => write!(f, "get {table}:{}", show(key)),
             Self::OpenView => f.write_str("open a view"),
             Self::ReadView => f.write_str("read the oldest view and close it"),
@@ -191,7 +191,7 @@ fn batch(random: &mut Random) -> Vec<Change> {
 
 type Contents = BTreeMap<(u8, Vec<u8>), Vec<u8>>;
 
-fn play(contents: &mut Contents, batch: &[Change]) {
+fn apply(contents: &mut Contents, batch: &[Change]) {
     for change in batch.iter().cloned() {
         match change {
             Change::Put { table, key, value } => drop(contents.insert((table, key), value)),
@@ -203,12 +203,12 @@ fn play(contents: &mut Contents, batch: &[Change]) {
     }
 }
 
-fn failed(reason: String) -> Breach {
-    Breach { law: Law::Answer, reason }
+fn failed(reason: String) -> Violation {
+    Violation { law: Law::Answer, reason }
 }
 
 /// The engine under test, and a model of its expected contents.
-struct Tested<'a, E> {
+struct Harness<'a, E> {
     open: &'a dyn Fn(&Disk) -> Result<E, String>,
     disk: Disk,
     /// `None` only while the engine is being reopened.
@@ -218,18 +218,18 @@ struct Tested<'a, E> {
     views: Vec<(u32, Contents)>,
 }
 
-fn run<E: Engine>(open: &dyn Fn(&Disk) -> Result<E, String>, steps: &[Step]) -> Result<(), Breach> {
+fn run<E: Engine>(open: &dyn Fn(&Disk) -> Result<E, String>, steps: &[Step]) -> Result<(), Violation> {
     let disk = Disk::default();
-    let mut tested = Tested { open, engine: None, disk, states: vec![Contents::new()], views: Vec::new() };
-    tested.open()?;
+    let mut harness = Harness { open, engine: None, disk, states: vec![Contents::new()], views: Vec::new() };
+    harness.open()?;
     // A node syncs a new store before it writes to it.
-    tested.disk.sync_all();
-    steps.iter().try_for_each(|step| tested.step(step))?;
-    tested.check_now(Law::Map)
+    harness.disk.sync_all();
+    steps.iter().try_for_each(|step| harness.step(step))?;
+    harness.check_contents(Law::Map)
 }
 
-impl<E: Engine> Tested<'_, E> {
-    fn open(&mut self) -> Result<(), Breach> {
+impl<E: Engine> Harness<'_, E> {
+    fn open(&mut self) -> Result<(), Violation> {
         self.views.clear();
         // Drop the old engine before opening the new engine.
         self.engine = None;
@@ -237,39 +237,39 @@ impl<E: Engine> Tested<'_, E> {
         Ok(())
     }
 
-    fn engine(&mut self) -> Result<&mut E, Breach> {
+    fn engine(&mut self) -> Result<&mut E, Violation> {
         self.engine.as_mut().ok_or_else(|| failed("it is not open".into()))
     }
 
-    fn now(&self) -> &Contents {
+    fn expected(&self) -> &Contents {
         &self.states[self.states.len() - 1]
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), Breach> {
+    fn step(&mut self, step: &Step) -> Result<(), Violation> {
         match step {
             Step::Write(batch) => match self.engine()?.write(batch) {
-                Ok(()) => self.wrote(batch),
+                Ok(()) => self.record_write(batch),
                 Err(Failure::Full) => return Err(failed("it says that it is full, and the disk is not".into())),
                 Err(Failure::Other(reason)) => return Err(failed(reason)),
             },
-            Step::WriteFull(batch, room) => {
-                self.disk.limit(Some(*room));
+            Step::WriteFull(batch, free_bytes) => {
+                self.disk.limit(Some(*free_bytes));
                 let written = self.engine()?.write(batch);
                 self.disk.limit(None);
                 match written {
-                    Ok(()) => self.wrote(batch),
-                    Err(Failure::Full) => self.check_now(Law::Map)?,
+                    Ok(()) => self.record_write(batch),
+                    Err(Failure::Full) => self.check_contents(Law::Map)?,
                     Err(Failure::Other(reason)) => return Err(failed(format!("it reports a full disk as: {reason}"))),
                 }
             }
             Step::Get(table, key) => {
                 let found = self.engine()?.get(*table, key).map_err(failed)?;
-                let expected = self.now().get(&(*table, key.clone()));
-                ensure(found.as_ref() == expected, Law::Map, || format!("a get finds {}", maybe(found.as_ref())))?;
+                let expected = self.expected().get(&(*table, key.clone()));
+                ensure(found.as_ref() == expected, Law::Map, || format!("a get finds {}", show_value(found.as_ref())))?;
             }
             Step::OpenView => {
                 let view = self.engine()?.open_view().map_err(failed)?;
-                self.views.push((view, self.now().clone()));
+                self.views.push((view, self.expected().clone()));
             }
             Step::ReadView => {
                 if !self.views.is_empty() {
@@ -286,7 +286,7 @@ impl<E: Engine> Tested<'_, E> {
             }
             Step::Restart => {
                 self.open()?;
-                self.check_now(Law::Map)?;
+                self.check_contents(Law::Map)?;
             }
             Step::PowerCut(torn) => {
                 self.engine = None;
@@ -301,25 +301,25 @@ impl<E: Engine> Tested<'_, E> {
         Ok(())
     }
 
-    fn wrote(&mut self, batch: &[Change]) {
-        let mut next = self.now().clone();
-        play(&mut next, batch);
+    fn record_write(&mut self, batch: &[Change]) {
+        let mut next = self.expected().clone();
+        apply(&mut next, batch);
         self.states.push(next);
     }
 
-    fn check_now(&mut self, law: Law) -> Result<(), Breach> {
+    fn check_contents(&mut self, law: Law) -> Result<(), Violation> {
         let found = self.contents()?;
-        compare(&found, self.now(), law)
+        compare(&found, self.expected(), law)
     }
 
-    fn contents(&mut self) -> Result<Contents, Breach> {
+    fn contents(&mut self) -> Result<Contents, Violation> {
         let view = self.engine()?.open_view().map_err(failed)?;
         let found = self.read(view)?;
         self.engine()?.close_view(view);
         Ok(found)
     }
 
-    fn read(&mut self, view: u32) -> Result<Contents, Breach> {
+    fn read(&mut self, view: u32) -> Result<Contents, Violation> {
         let mut found = Contents::new();
         for table in 0..TABLES {
             let entries = self.engine()?.scan(view, table).map_err(failed)?;
@@ -330,7 +330,7 @@ impl<E: Engine> Tested<'_, E> {
     }
 }
 
-fn maybe(value: Option<&Vec<u8>>) -> String {
+fn show_value(value: Option<&Vec<u8>>) -> String {
     value.map_or("nothing".into(), |value| show(value))
 }
 
@@ -340,12 +340,12 @@ fn describe_all(contents: &Contents) -> String {
 }
 
 /// Reports the first key whose value differs from the model as a violation of `law`.
-fn compare(found: &Contents, expected: &Contents, law: Law) -> Result<(), Breach> {
+fn compare(found: &Contents, expected: &Contents, law: Law) -> Result<(), Violation> {
     let differs = found.keys().chain(expected.keys()).find(|key| found.get(key) != expected.get(key));
     differs.map_or(Ok(()), |key| {
         let (table, name) = (key.0, show(&key.1));
-        let (found, expected) = (maybe(found.get(key)), maybe(expected.get(key)));
-        Err(Breach { law, reason: format!("{table}:{name} is {found}, and should be {expected}") })
+        let (found, expected) = (show_value(found.get(key)), show_value(expected.get(key)));
+        Err(Violation { law, reason: format!("{table}:{name} is {found}, and should be {expected}") })
     })
 }
 
@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     /// A test engine that rewrites its whole map to one file after each batch, with an optional injected bug.
-    struct Whole {
+    struct FileMap {
         disk: Disk,
         contents: Contents,
         views: Vec<Contents>,
@@ -372,7 +372,7 @@ mod tests {
         Halves,
     }
 
-    impl Whole {
+    impl FileMap {
         fn open(disk: &Disk, fault: Fault) -> Result<Self, String> {
             let mut contents = Contents::new();
             if disk.names().unwrap().contains(&"map".to_owned()) {
@@ -388,7 +388,7 @@ mod tests {
             Ok(Self { disk: disk.clone(), contents, views: Vec::new(), fault })
         }
 
-        fn keep(&self) -> Result<(), Failure> {
+        fn persist(&self) -> Result<(), Failure> {
             let mut bytes = Vec::new();
             for ((table, key), value) in &self.contents {
                 bytes.extend([*table, key.len() as u8]);
@@ -404,7 +404,7 @@ mod tests {
         }
     }
 
-    impl Engine for Whole {
+    impl Engine for FileMap {
         fn write(&mut self, batch: &[Change]) -> Result<(), Failure> {
             let before = self.contents.clone();
             if self.fault == Fault::Halves && batch.len() > 1 {
@@ -412,12 +412,12 @@ mod tests {
                 self.disk.sync_all();
             }
             if self.fault == Fault::Lazy {
-                self.keep()?;
-                play(&mut self.contents, batch);
+                self.persist()?;
+                apply(&mut self.contents, batch);
                 return Ok(());
             }
-            play(&mut self.contents, batch);
-            self.keep().inspect_err(|_| self.contents = before)
+            apply(&mut self.contents, batch);
+            self.persist().inspect_err(|_| self.contents = before)
         }
 
         fn get(&mut self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
@@ -443,7 +443,7 @@ mod tests {
     }
 
     fn check(fault: Fault) -> Result<Passed, Box<Broken>> {
-        check_engine(&|disk| Whole::open(disk, fault), &Options { seed: 1, cases: 400, until: None })
+        check_engine(&|disk| FileMap::open(disk, fault), &Options { seed: 1, cases: 400, until: None })
     }
 
     #[test]
@@ -460,7 +460,7 @@ mod tests {
             assert_eq!(broken.law, law, "{broken}");
             assert!(broken.history.lines().count() <= 5, "{broken}");
             let again = Options { seed: broken.seed, cases: 1, until: None };
-            let again = check_engine(&|disk| Whole::open(disk, fault), &again).expect_err("the seed reproduces it");
+            let again = check_engine(&|disk| FileMap::open(disk, fault), &again).expect_err("the seed reproduces it");
             assert_eq!(again, broken);
         }
     }

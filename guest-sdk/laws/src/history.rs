@@ -18,14 +18,14 @@ pub(crate) enum Step<W> {
     /// A client writes at a replica.
     Write { at: u8, write: W },
     /// A replica sends its whole state to another replica.
-    Send { from: u8, to: u8, fate: Fate },
+    Send { from: u8, to: u8, delivery: Delivery },
     /// An earlier message is delivered: as a duplicate, or late if it was lost. `message` is its index among all sends.
-    Again { mail: u8, to: u8 },
+    Redeliver { message: u8, to: u8 },
 }
 
 /// Whether a message reaches its destination.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum Delivery {
     Arrives,
     Lost,
 }
@@ -45,21 +45,25 @@ impl<W> History<W> {
     /// Generates one to three phases. Each phase randomly partitions the replicas into two groups, and messages between
     /// the groups are lost.
     pub(crate) fn generate(random: &mut Random, mut write: impl FnMut(&mut Random, u8) -> W) -> Self {
-        let replicas = small(3 + random.below(u64::from(REPLICAS_MAX) - 2));
+        let replicas = to_u8(3 + random.below(u64::from(REPLICAS_MAX) - 2));
         let mut steps = Vec::new();
-        let mut mails = 0;
+        let mut messages = 0;
         for _ in 0..=random.below(3) {
             let groups: Vec<u64> = (0..replicas).map(|_| random.below(2)).collect();
             for _ in 0..2 + random.below(3) {
-                let (at, to) = (small(random.below(replicas.into())), small(random.below(replicas.into())));
+                let (at, to) = (to_u8(random.below(replicas.into())), to_u8(random.below(replicas.into())));
                 if steps.is_empty() || random.below(5) < 2 {
                     steps.push(Step::Write { at, write: write(random, at) });
-                } else if mails > 0 && random.one_in(5) {
-                    steps.push(Step::Again { mail: small(random.below(mails)), to });
+                } else if messages > 0 && random.one_in(5) {
+                    steps.push(Step::Redeliver { message: to_u8(random.below(messages)), to });
                 } else if at != to {
                     let apart = groups[usize::from(at)] != groups[usize::from(to)];
-                    steps.push(Step::Send { from: at, to, fate: if apart { Fate::Lost } else { Fate::Arrives } });
-                    mails += 1;
+                    steps.push(Step::Send {
+                        from: at,
+                        to,
+                        delivery: if apart { Delivery::Lost } else { Delivery::Arrives },
+                    });
+                    messages += 1;
                 }
             }
         }
@@ -70,7 +74,7 @@ impl<W> History<W> {
     pub(crate) fn writes(&self) -> impl Iterator<Item = (u8, &W)> {
         self.steps.iter().filter_map(|step| match step {
             Step::Write { at, write } => Some((*at, write)),
-            Step::Send { .. } | Step::Again { .. } => None,
+            Step::Send { .. } | Step::Redeliver { .. } => None,
         })
     }
 
@@ -78,43 +82,47 @@ impl<W> History<W> {
     pub(crate) fn show(&self, write: impl Fn(&W) -> String) -> String {
         let line = |step: &Step<W>| match step {
             Step::Write { at, write: what } => format!("{} {}\n", name(*at), write(what)),
-            Step::Send { from, to, fate: Fate::Arrives } => format!("{} -> {}\n", name(*from), name(*to)),
-            Step::Send { from, to, fate: Fate::Lost } => format!("{} -> {}, lost on the way\n", name(*from), name(*to)),
-            Step::Again { mail, to } => format!("message {} comes late or again -> {}\n", mail + 1, name(*to)),
+            Step::Send { from, to, delivery: Delivery::Arrives } => format!("{} -> {}\n", name(*from), name(*to)),
+            Step::Send { from, to, delivery: Delivery::Lost } => {
+                format!("{} -> {}, lost on the way\n", name(*from), name(*to))
+            }
+            Step::Redeliver { message, to } => {
+                format!("message {} comes late or again -> {}\n", message + 1, name(*to))
+            }
         };
         self.steps.iter().map(line).collect()
     }
 }
 
 /// Narrows a replica or message index, which is below 256 by construction.
-fn small(number: u64) -> u8 {
+fn to_u8(number: u64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
 /// A set of simulated replicas that can run a history with writes of type `W`.
-pub(crate) trait Play<W> {
-    type Mail: Clone;
-    type Stop;
-    fn write(&mut self, at: u8, write: &W) -> Result<(), Self::Stop>;
-    fn mail(&self, from: u8) -> Self::Mail;
-    fn receive(&mut self, to: u8, mail: &Self::Mail) -> Result<(), Self::Stop>;
+pub(crate) trait Simulation<W> {
+    type Message: Clone;
+    type Error;
+    fn write(&mut self, at: u8, write: &W) -> Result<(), Self::Error>;
+    fn message(&self, from: u8) -> Self::Message;
+    fn receive(&mut self, to: u8, message: &Self::Message) -> Result<(), Self::Error>;
 
     /// Runs all steps, then exchanges states until every replica has received every write.
-    fn play(&mut self, history: &History<W>) -> Result<(), Self::Stop> {
-        let mut mails: Vec<Self::Mail> = Vec::new();
+    fn run(&mut self, history: &History<W>) -> Result<(), Self::Error> {
+        let mut messages: Vec<Self::Message> = Vec::new();
         for step in &history.steps {
             match step {
                 Step::Write { at, write } => self.write(*at, write)?,
-                Step::Send { from, to, fate } => {
-                    let mail = self.mail(*from);
-                    if *fate == Fate::Arrives {
-                        self.receive(*to, &mail)?;
+                Step::Send { from, to, delivery } => {
+                    let message = self.message(*from);
+                    if *delivery == Delivery::Arrives {
+                        self.receive(*to, &message)?;
                     }
-                    mails.push(mail);
+                    messages.push(message);
                 }
-                Step::Again { mail, to } => {
-                    if let Some(mail) = mails.get(usize::from(*mail)).cloned() {
-                        self.receive(*to, &mail)?;
+                Step::Redeliver { message, to } => {
+                    if let Some(message) = messages.get(usize::from(*message)).cloned() {
+                        self.receive(*to, &message)?;
                     }
                 }
             }
@@ -122,12 +130,12 @@ pub(crate) trait Play<W> {
         // Replica 0 collects the states of all other replicas in reverse order, then sends its state to each of them.
         let last = history.replicas.saturating_sub(1);
         for other in (1..=last).rev() {
-            let mail = self.mail(other);
-            self.receive(0, &mail)?;
+            let message = self.message(other);
+            self.receive(0, &message)?;
         }
         for other in 1..=last {
-            let mail = self.mail(0);
-            self.receive(other, &mail)?;
+            let message = self.message(0);
+            self.receive(other, &message)?;
         }
         Ok(())
     }

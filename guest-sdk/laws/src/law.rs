@@ -248,14 +248,14 @@ impl std::error::Error for Broken {}
 
 /// A violation of a law in one history, before shrinking.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Breach {
+pub(crate) struct Violation {
     pub(crate) law: Law,
     pub(crate) reason: String,
 }
 
 /// Returns a violation of `law` unless `holds` is true.
-pub(crate) fn ensure(holds: bool, law: Law, reason: impl FnOnce() -> String) -> Result<(), Breach> {
-    if holds { Ok(()) } else { Err(Breach { law, reason: reason() }) }
+pub(crate) fn ensure(holds: bool, law: Law, reason: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation { law, reason: reason() }) }
 }
 
 /// Formats bytes for display: as text if they are printable, otherwise as hex. Long input is truncated.

@@ -75,13 +75,13 @@ pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Record {
     versions: BTreeMap<BTreeSet<Dot>, BTreeMap<Vec<u8>, Version>>,
-    heard: BTreeSet<Dot>,
+    seen: BTreeSet<Dot>,
 }
 
 impl Record {
     pub(crate) fn add(&mut self, version: &Version) {
         let dots = BTreeSet::from([version.dot()]);
-        self.heard.insert(version.dot());
+        self.seen.insert(version.dot());
         self.versions.entry(dots).or_default().insert(version.value.clone(), version.clone());
     }
 
@@ -99,14 +99,14 @@ impl Record {
     /// stores it.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
-            |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.heard);
+            |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);
         self.versions.retain(|dots, _| keeps(dots, theirs));
         for (dots, versions) in &theirs.versions {
-            if self.versions.contains_key(dots) || !dots.is_subset(&self.heard) {
+            if self.versions.contains_key(dots) || !dots.is_subset(&self.seen) {
                 self.versions.entry(dots.clone()).or_default().extend(versions.clone());
             }
         }
-        self.heard.extend(&theirs.heard);
+        self.seen.extend(&theirs.seen);
     }
 
     /// Applies a resolver's answer. `conflict` must consist of all versions of this record.

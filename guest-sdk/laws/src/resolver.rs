@@ -1,7 +1,7 @@
 //! Checks the laws of resolvers on histories of concurrent writes.
 
-use crate::history::{CLOCK_START, History, Play, name};
-use crate::law::{Breach, Broken, Law, Life, Options, Passed, ensure, show};
+use crate::history::{CLOCK_START, History, Simulation, name};
+use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
 use crate::random::Random;
 use crate::record::{Answer, Record, Version, merged};
 use crate::shrink::shrink;
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
 /// The number of other histories whose conflicts precede the tested conflict in a batch.
-const OTHERS: u64 = 8;
+const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
 
@@ -54,16 +54,16 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
     let (checker, sees_values) = (Checker::new(resolver), resolver.sees_values());
     let generate = |seed: u64| checker.generate(seed, sees_values);
     let first = options.seed;
-    let mut histories: VecDeque<_> = (0..OTHERS).map(|later| generate(first.wrapping_add(later))).collect();
+    let mut histories: VecDeque<_> = (0..OTHER_CONFLICTS).map(|later| generate(first.wrapping_add(later))).collect();
     let mut cases = 0;
     while cases < options.cases && !options.is_late() {
         let seed = first.wrapping_add(cases.into());
-        histories.push_back(generate(seed.wrapping_add(OTHERS)));
+        histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
         // The other conflicts in the batch come from the following seeds, so this seed alone reproduces the case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
-        if let Err(breach) = checker.run(&history, &others) {
-            return Err(Box::new(shrink((history, breach), seed, options, simpler, describe, |history| {
+        if let Err(violation) = checker.run(&history, &others) {
+            return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
                 checker.run(history, &others).err()
             })));
         }
@@ -121,23 +121,23 @@ impl<'a, R: Resolver> Checker<'a, R> {
         })
     }
 
-    fn run(&self, history: &History<Version>, others: &[Vec<Version>]) -> Result<(), Breach> {
+    fn run(&self, history: &History<Version>, others: &[Vec<Version>]) -> Result<(), Violation> {
         let all = conflict(history);
         self.writes.set(self.writes.get() + all.len() as u64);
         if all.len() < 2 {
             return Ok(());
         }
-        let once = self.alone(&all)?;
-        self.beside_others(&all, others)?;
+        let once = self.check_single(&all)?;
+        self.check_in_batch(&all, others)?;
         if self.resolver.settles_at_read() {
             return Ok(());
         }
-        self.again(&all, &once)?;
+        self.check_idempotence(&all, &once)?;
         let mut replicas = Replicas { checker: self, records: vec![Record::default(); history.replicas.into()] };
-        replicas.play(history)?;
+        replicas.run(history)?;
         let shown: Vec<String> = replicas.records.iter().map(Record::show).collect();
         if let Some(other) = shown.iter().position(|other| *other != shown[0]) {
-            let reason = || format!("A ends with {}, {} with {}", shown[0], name(small(other)), shown[other]);
+            let reason = || format!("A ends with {}, {} with {}", shown[0], name(to_u8(other)), shown[other]);
             return ensure(false, Law::Convergence, reason);
         }
         let mut whole = Record::default();
@@ -149,18 +149,18 @@ impl<'a, R: Resolver> Checker<'a, R> {
 
     /// Checks the laws for a single conflict: determinism, statelessness, and agreement of `by-metadata` with
     /// `by-value`.
-    fn alone(&self, conflict: &[Version]) -> Result<Answer, Breach> {
-        let fresh = self.settle(Life::Fresh, conflict)?;
-        let again = self.settle(Life::Fresh, conflict)?;
+    fn check_single(&self, conflict: &[Version]) -> Result<Answer, Violation> {
+        let fresh = self.resolve(Life::Fresh, conflict)?;
+        let again = self.resolve(Life::Fresh, conflict)?;
         ensure(again == fresh, Law::Function, || format!("once {fresh:?}, once {again:?}"))?;
         for _ in 0..2 {
-            let warm = self.settle(Life::Warm, conflict)?;
+            let warm = self.resolve(Life::Warm, conflict)?;
             let reason = || format!("a fresh instance answers {fresh:?}, one that was asked before {warm:?}");
             ensure(warm == fresh, Law::Memory, reason)?;
         }
         let metadata = self.by_metadata(Life::Fresh, &[conflict])?.remove(0);
-        let settled = metadata != Answer::AskByValue;
-        if let Some(by_value) = settled.then(|| self.resolver.by_value(Life::Fresh, conflict)).flatten() {
+        let is_resolved = metadata != Answer::AskByValue;
+        if let Some(by_value) = is_resolved.then(|| self.resolver.by_value(Life::Fresh, conflict)).flatten() {
             let by_value = by_value.map_err(failed)?;
             let reason = || format!("by metadata {metadata:?}, by value {by_value:?}");
             ensure(by_value == metadata, Law::Agreement, reason)?;
@@ -169,13 +169,13 @@ impl<'a, R: Resolver> Checker<'a, R> {
     }
 
     /// Checks idempotence: resolving the merged value against a delayed copy of any of its inputs must not change it.
-    fn again(&self, conflict: &[Version], answer: &Answer) -> Result<(), Breach> {
+    fn check_idempotence(&self, conflict: &[Version], answer: &Answer) -> Result<(), Violation> {
         let Answer::Merged(value) = answer else { return Ok(()) };
         let merged = merged(conflict, value);
         for version in conflict.iter().filter(|version| version.dot() != merged.dot()) {
             let mut both = [merged.clone(), version.clone()];
             both.sort_by_key(Version::dot);
-            let left = match self.settle(Life::Fresh, &both)? {
+            let left = match self.resolve(Life::Fresh, &both)? {
                 Answer::Merged(value) => Some(value),
                 Answer::Keep(row) if !both[row].tombstone => Some(both[row].value.clone()),
                 _ => None,
@@ -190,7 +190,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
     }
 
     /// Checks that a conflict gets the same answer alone and at the end of a batch.
-    fn beside_others(&self, conflict: &[Version], others: &[Vec<Version>]) -> Result<(), Breach> {
+    fn check_in_batch(&self, conflict: &[Version], others: &[Vec<Version>]) -> Result<(), Violation> {
         let alone = self.by_metadata(Life::Fresh, &[conflict])?;
         let mut batch: Vec<&[Version]> = others.iter().map(Vec::as_slice).collect();
         batch.push(&conflict[..conflict.len() - 1]);
@@ -201,7 +201,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         ensure(last == alone.first(), Law::Batch, reason)
     }
 
-    fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, Breach> {
+    fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, Violation> {
         let answers = self.resolver.by_metadata(life, batch).map_err(failed)?;
         let count = || format!("{} answers to {} conflicts", answers.len(), batch.len());
         ensure(answers.len() == batch.len(), Law::Answer, count)?;
@@ -212,7 +212,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
     }
 
     /// Resolves a conflict as a node does: by metadata first, then by value if the resolver requests it.
-    pub(crate) fn settle(&self, life: Life, conflict: &[Version]) -> Result<Answer, Breach> {
+    pub(crate) fn resolve(&self, life: Life, conflict: &[Version]) -> Result<Answer, Violation> {
         let answer = self.by_metadata(life, &[conflict])?.remove(0);
         if answer != Answer::AskByValue {
             return Ok(answer);
@@ -232,12 +232,12 @@ pub(crate) fn conflict(history: &History<Version>) -> Vec<Version> {
     all
 }
 
-fn failed(reason: String) -> Breach {
-    Breach { law: Law::Answer, reason }
+fn failed(reason: String) -> Violation {
+    Violation { law: Law::Answer, reason }
 }
 
 /// Checks that the indexes in an answer are valid, and that a merged value is within the size limit.
-fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Breach> {
+fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Violation> {
     let there = |row: &usize| *row < conflict.len();
     let sound = match answer {
         Answer::Keep(row) => there(row),
@@ -258,37 +258,37 @@ struct Replicas<'a, R> {
 }
 
 impl<R: Resolver> Replicas<'_, R> {
-    fn settle(&mut self, at: u8) -> Result<(), Breach> {
+    fn resolve(&mut self, at: u8) -> Result<(), Violation> {
         let record = &mut self.records[usize::from(at)];
         let conflict: Vec<Version> = record.rows().into_iter().map(|(_, version)| version).collect();
         if conflict.len() > 1 {
-            let answer = self.checker.settle(Life::Fresh, &conflict)?;
+            let answer = self.checker.resolve(Life::Fresh, &conflict)?;
             record.apply(&conflict, &answer);
         }
         Ok(())
     }
 }
 
-impl<R: Resolver> Play<Version> for Replicas<'_, R> {
-    type Mail = Record;
-    type Stop = Breach;
+impl<R: Resolver> Simulation<Version> for Replicas<'_, R> {
+    type Message = Record;
+    type Error = Violation;
 
-    fn write(&mut self, at: u8, version: &Version) -> Result<(), Breach> {
+    fn write(&mut self, at: u8, version: &Version) -> Result<(), Violation> {
         self.records[usize::from(at)].add(version);
-        self.settle(at)
+        self.resolve(at)
     }
 
-    fn mail(&self, from: u8) -> Record {
+    fn message(&self, from: u8) -> Record {
         self.records[usize::from(from)].clone()
     }
 
-    fn receive(&mut self, to: u8, mail: &Record) -> Result<(), Breach> {
-        self.records[usize::from(to)].join(mail);
-        self.settle(to)
+    fn receive(&mut self, to: u8, message: &Record) -> Result<(), Violation> {
+        self.records[usize::from(to)].join(message);
+        self.resolve(to)
     }
 }
 
-fn small(index: usize) -> u8 {
+fn to_u8(index: usize) -> u8 {
     u8::try_from(index).unwrap_or(u8::MAX)
 }
 

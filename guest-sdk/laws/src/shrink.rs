@@ -1,7 +1,7 @@
 //! Shrinks a history that violates a law to a small counterexample.
 
-use crate::history::{Fate, History, Step};
-use crate::law::{Breach, Broken, Options};
+use crate::history::{Delivery, History, Step};
+use crate::law::{Broken, Options, Violation};
 
 /// The maximum number of candidate histories to run while shrinking.
 const TRIES_MAX: usize = 4_000;
@@ -9,12 +9,12 @@ const TRIES_MAX: usize = 4_000;
 /// Removes steps and simplifies writes, as long as the same law is violated. Stops at the deadline or after `TRIES_MAX`
 /// candidates.
 pub(crate) fn shrink<W: Clone + PartialEq>(
-    found: (History<W>, Breach),
+    found: (History<W>, Violation),
     seed: u64,
     options: &Options,
     simpler: impl Fn(&W) -> Vec<W>,
     show: impl Fn(&W) -> String,
-    breach: impl Fn(&History<W>) -> Option<Breach>,
+    violation: impl Fn(&History<W>) -> Option<Violation>,
 ) -> Broken {
     let (mut history, mut broken) = found;
     let steps = history.steps.len();
@@ -25,14 +25,14 @@ pub(crate) fn shrink<W: Clone + PartialEq>(
             if tries > TRIES_MAX || options.is_late() {
                 break 'again;
             }
-            if let Some(smaller) = breach(&candidate).filter(|smaller| smaller.law == broken.law) {
+            if let Some(smaller) = violation(&candidate).filter(|smaller| smaller.law == broken.law) {
                 (history, broken) = (candidate, smaller);
                 continue 'again;
             }
         }
         break;
     }
-    let Breach { law, reason } = broken;
+    let Violation { law, reason } = broken;
     Broken { law, seed, cases: 1, reason, history: history.show(show), dropped: steps - history.steps.len() }
 }
 
@@ -62,7 +62,7 @@ fn candidates<W: Clone + PartialEq>(history: &History<W>, simpler: impl Fn(&W) -
         let names_only_others = |step: &&Step<W>| match step {
             Step::Write { at, .. } => *at < replicas,
             Step::Send { from, to, .. } => from.max(to) < &replicas,
-            Step::Again { to, .. } => *to < replicas,
+            Step::Redeliver { to, .. } => *to < replicas,
         };
         if steps.iter().all(|step| names_only_others(&step)) {
             smaller.push(History { replicas, steps: steps.clone() });
@@ -80,8 +80,10 @@ fn simpler_steps<W: Clone>(step: &Step<W>, simpler: impl Fn(&W) -> Vec<W>) -> Ve
             }
             steps
         }
-        Step::Send { from, to, fate: Fate::Lost } => vec![Step::Send { from: *from, to: *to, fate: Fate::Arrives }],
-        Step::Send { .. } | Step::Again { .. } => Vec::new(),
+        Step::Send { from, to, delivery: Delivery::Lost } => {
+            vec![Step::Send { from: *from, to: *to, delivery: Delivery::Arrives }]
+        }
+        Step::Send { .. } | Step::Redeliver { .. } => Vec::new(),
     }
 }
 
@@ -95,13 +97,13 @@ mod tests {
     /// Shrinks a history for which every candidate fails. Returns the number of removed steps and of candidates run.
     fn shrunk(options: &Options) -> (usize, usize) {
         let tried = Cell::new(0);
-        let breach = || Breach { law: Law::Order, reason: String::new() };
+        let violation = || Violation { law: Law::Order, reason: String::new() };
         let breaks = |_: &History<()>| {
             tried.set(tried.get() + 1);
-            Some(breach())
+            Some(violation())
         };
         let history = History { replicas: 1, steps: vec![Step::Write { at: 0, write: () }; 8] };
-        let broken = shrink((history, breach()), 1, options, |_| Vec::new(), |_| "writes".to_owned(), breaks);
+        let broken = shrink((history, violation()), 1, options, |_| Vec::new(), |_| "writes".to_owned(), breaks);
         (broken.dropped, tried.get())
     }
 

@@ -27,7 +27,7 @@ pub struct Opened<E: StorageEngine>(Running<E>);
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_engine<E: StorageEngine>(settings: &[(&str, &str)], options: &Options) -> Result<Passed, Box<Broken>> {
-    check(&|disk| Opened::<E>::open(disk, settings).map_err(in_words), options)
+    check(&|disk| Opened::<E>::open(disk, settings).map_err(failure_message), options)
 }
 
 /// Asserts that a storage engine passes [`check_engine`] with the default [`Options`].
@@ -41,7 +41,7 @@ pub fn assert_engine<E: StorageEngine>(settings: &[(&str, &str)]) {
     }
 }
 
-fn in_words(failure: Failure) -> String {
+fn failure_message(failure: Failure) -> String {
     format!("{failure:?}")
 }
 
@@ -129,12 +129,12 @@ impl<E: StorageEngine> Engine for Opened<E> {
         let batch: Vec<Change<'_>> = changes.collect();
         Opened::write(self, &batch).map_err(|failure| match failure {
             Failure::Full(_) => mks_laws::Failure::Full,
-            other => mks_laws::Failure::Other(in_words(other)),
+            other => mks_laws::Failure::Other(failure_message(other)),
         })
     }
 
     fn get(&mut self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        Opened::get(self, None, table, key).map_err(in_words)
+        Opened::get(self, None, table, key).map_err(failure_message)
     }
 
     fn open_view(&mut self) -> Result<u32, String> {
@@ -142,7 +142,7 @@ impl<E: StorageEngine> Engine for Opened<E> {
     }
 
     fn scan(&mut self, view: u32, table: u8) -> Result<Vec<(Vec<u8>, Vec<u8>)>, String> {
-        Opened::scan(self, view, Range { table, start: &[], end: None }).map_err(in_words)
+        Opened::scan(self, view, Range { table, start: &[], end: None }).map_err(failure_message)
     }
 
     fn close_view(&mut self, view: u32) {
@@ -150,7 +150,7 @@ impl<E: StorageEngine> Engine for Opened<E> {
     }
 
     fn maintain(&mut self) -> Result<(), String> {
-        Opened::maintain(self, SLICE_BYTES, false).map(drop).map_err(in_words)
+        Opened::maintain(self, SLICE_BYTES, false).map(drop).map_err(failure_message)
     }
 }
 

@@ -1,6 +1,6 @@
 //! `--against`: runs the same load on other stores, for comparison.
 
-use crate::args::{BenchArgs, Link, Other};
+use crate::args::{BenchArgs, ClientKind, OtherStore};
 use crate::report::Comparison;
 use crate::shell::{Error, Shell};
 use crate::window;
@@ -9,7 +9,7 @@ use anyhow::anyhow;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns each requested store once, with its version. Fails if a store is not installed, before anything is measured.
-pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(Other, String)>> {
+pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(OtherStore, String)>> {
     let mut stores = args.against.clone();
     stores.sort_unstable();
     stores.dedup();
@@ -18,7 +18,7 @@ pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(Other, String)>
 
 /// Measures one store after the other. SIGINT and SIGTERM stop their servers and remove their data.
 pub(super) async fn measure(
-    stores: Vec<(Other, String)>,
+    stores: Vec<(OtherStore, String)>,
     args: &BenchArgs,
     shell: Shell,
 ) -> Result<Vec<Comparison>, Error> {
@@ -30,7 +30,7 @@ pub(super) async fn measure(
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     for (store, version) in stores {
         let measured = tokio::select! {
-            measured = one(store, version, args, shell) => Some(measured?),
+            measured = measure_store(store, version, args, shell) => Some(measured?),
             _ = interrupt.recv() => None,
             _ = terminate.recv() => None,
         };
@@ -40,8 +40,13 @@ pub(super) async fn measure(
     Ok(comparisons)
 }
 
-async fn one(store: Other, version: String, args: &BenchArgs, shell: Shell) -> Result<Comparison, Error> {
-    let args = &BenchArgs { client: Link::Unary, ..args.clone() };
+async fn measure_store(
+    store: OtherStore,
+    version: String,
+    args: &BenchArgs,
+    shell: Shell,
+) -> Result<Comparison, Error> {
+    let args = &BenchArgs { client: ClientKind::Unary, ..args.clone() };
     let servers = store.start(args).await?;
     let target = Target::Other(store, &servers.addresses);
     if args.fill {

@@ -49,8 +49,8 @@ pub struct BenchArgs {
     #[arg(long, value_enum)]
     pub(super) durability: Option<Durability>,
     /// How the client sends operations to the nodes
-    #[arg(long, value_enum, default_value_t = Link::Session)]
-    pub(super) client: Link,
+    #[arg(long, value_enum, default_value_t = ClientKind::Session)]
+    pub(super) client: ClientKind,
     /// Operations per second to send [default: as many as the nodes answer]
     #[arg(long, value_name = "OPS", value_parser = rate)]
     pub(super) rate: Option<f64>,
@@ -69,7 +69,7 @@ pub struct BenchArgs {
     pub(super) limits: bool,
     /// Also measure other stores with the same load, and compare. Their servers must be installed
     #[arg(long, value_enum, value_delimiter = ',', value_name = "STORES", group = "writes_files")]
-    pub(super) against: Vec<Other>,
+    pub(super) against: Vec<OtherStore>,
     /// Also measure fdatasync beside the load, to tell a slow disk from a slow node
     #[arg(long, group = "writes_files")]
     pub(super) probe: bool,
@@ -91,7 +91,7 @@ impl BenchArgs {
         if self.duration < Duration::from_millis(100) {
             return Err("--duration is less than 100ms, too short for a measurement".to_owned());
         }
-        if self.limits && self.client == Link::Ring {
+        if self.limits && self.client == ClientKind::Ring {
             return Err("--limits measures servers without a ring; use --client session or unary".to_owned());
         }
         if self.distribution == Distribution::Zipfian && !(self.skew > 0.0 && self.skew <= 10.0) {
@@ -144,7 +144,7 @@ pub(super) enum ServerPids {
 /// How the load generator sends operations to the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Link {
+pub(super) enum ClientKind {
     /// One stream per node, pipelined
     Session,
     /// One gRPC call per operation
@@ -155,7 +155,7 @@ pub(super) enum Link {
 
 /// A store to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Other {
+pub(super) enum OtherStore {
     /// Three members
     Etcd,
     /// A primary and two replicas; each put is followed by WAIT 1

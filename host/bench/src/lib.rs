@@ -16,14 +16,14 @@ mod session;
 mod unary;
 mod workers;
 mod engine;
-mod floor;
+mod baseline;
 mod report;
 mod window;
 mod limits;
 mod against;
 
 pub use args::BenchArgs;
-pub use floor::{FloorArgs, floor_node};
+pub use baseline::{BaselineArgs, baseline_node};
 pub use report::Report;
 pub use shell::{Error, NewTable, OpenEngine, Shell};
 

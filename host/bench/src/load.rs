@@ -44,9 +44,9 @@ struct Shared {
     recorder: RefCell<Recorder>,
     pace: RefCell<Pace>,
     phase: Cell<Phase>,
-    asked: Cell<u64>,
+    sent: Cell<u64>,
     exhausted: Cell<bool>,
-    under_way: Cell<u64>,
+    in_flight: Cell<u64>,
 }
 
 impl Load {
@@ -57,9 +57,9 @@ impl Load {
             recorder: RefCell::new(Recorder::new()),
             pace: RefCell::new(Pace::new(rate, Instant::now())),
             phase: Cell::new(Phase::Warmup),
-            asked: Cell::new(0),
+            sent: Cell::new(0),
             exhausted: Cell::new(false),
-            under_way: Cell::new(0),
+            in_flight: Cell::new(0),
         }))
     }
 
@@ -80,8 +80,8 @@ impl Load {
     }
 
     /// The number of operations that were sent and have not completed.
-    pub(super) fn under_way(&self) -> u64 {
-        self.0.under_way.get()
+    pub(super) fn in_flight(&self) -> u64 {
+        self.0.in_flight.get()
     }
 
     /// Whether the run has stopped sending operations.
@@ -110,18 +110,18 @@ impl Load {
             Ok(due) => due,
             Err(later) => return Next::Wait(later),
         };
-        let Some(op) = shared.workload.borrow_mut().next(shared.asked.get()) else {
+        let Some(op) = shared.workload.borrow_mut().next(shared.sent.get()) else {
             shared.exhausted.set(true);
             return Next::Stop;
         };
-        shared.asked.set(shared.asked.get() + 1);
-        shared.under_way.set(shared.under_way.get() + 1);
+        shared.sent.set(shared.sent.get() + 1);
+        shared.in_flight.set(shared.in_flight.get() + 1);
         Next::Send(op, due)
     }
 
     /// Records the outcome of an operation from [`Self::next`].
     pub(super) fn done(&self, kind: Kind, due: Instant, outcome: Outcome) {
-        self.0.under_way.set(self.0.under_way.get().saturating_sub(1));
+        self.0.in_flight.set(self.0.in_flight.get().saturating_sub(1));
         self.recorder().add(kind, due.elapsed(), outcome);
     }
 }

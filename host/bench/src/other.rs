@@ -10,10 +10,10 @@ pub(super) mod redis;
 
 pub(super) use servers::Servers;
 
-use crate::args::{BenchArgs, Other};
+use crate::args::{BenchArgs, OtherStore};
 use mks_client::Durability;
 
-impl Other {
+impl OtherStore {
     /// The name of the store in reports.
     pub(super) const fn name(self) -> &'static str {
         match self {

@@ -1,6 +1,6 @@
 //! The results of a run, as human-readable text and as JSON.
 
-use crate::args::{BenchArgs, Distribution, Link};
+use crate::args::{BenchArgs, ClientKind, Distribution};
 use crate::cpu::{Process, ServerCpu, Spent, resident_bytes};
 use crate::engine::EngineCost;
 use crate::load::Recorder;
@@ -47,7 +47,7 @@ impl From<&Histogram<u64>> for Latency {
 /// The settings of the run, so that a stored report is self-explanatory.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Settings {
-    client: Link,
+    client: ClientKind,
     concurrency: u32,
     value_size: u32,
     keys: u64,
@@ -244,7 +244,7 @@ impl Report {
     }
 
     fn store_row(&self, store: String) -> [String; 7] {
-        let known = |figure: Option<String>| figure.unwrap_or_else(|| "unknown".to_owned());
+        let known = |text: Option<String>| text.unwrap_or_else(|| "unknown".to_owned());
         let cpu = self.server_cpu_us_per_op.filter(|_| self.operations > 0);
         let resident = self.servers.iter().filter_map(|server| server.resident_bytes).max();
         [

@@ -134,7 +134,7 @@ async fn drive(load: &Load, address: &str, credentials: &Credentials, slots: u32
         tokio::select! {
             biased;
             answer = answers.message() => match answer {
-                Ok(Some(response)) => settle(load, &mut slots, response.results),
+                Ok(Some(response)) => record_results(load, &mut slots, response.results),
                 Ok(None) => {
                     slots.abandon(load, "CONNECTION_LOST");
                     return Err("CONNECTION_LOST".to_owned());
@@ -150,7 +150,7 @@ async fn drive(load: &Load, address: &str, credentials: &Credentials, slots: u32
     }
 }
 
-fn settle(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
+fn record_results(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
     for SessionResult { id, result, .. } in results {
         let Some((kind, due)) = slots.take(id) else {
             load.recorder().fail("ANSWER_WITHOUT_QUESTION");

@@ -43,7 +43,7 @@ pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
 /// Keeps one operation in flight at the Redis primary until the load is over.
 pub(super) async fn run_redis(load: Load, address: String) {
     if let Some(connection) = connected(&load, async || redis::Connection::open(&address).await).await {
-        one_after_the_other(load, Caller::Redis(connection)).await;
+        run_sequentially(load, Caller::Redis(connection)).await;
     }
 }
 
@@ -51,7 +51,7 @@ async fn run_slots<C: Clone>(load: Load, slots: u32, connect: impl AsyncFn() -> 
     let Some(connection) = connected(&load, connect).await else { return };
     let mut calls = JoinSet::new();
     for _ in 0..slots {
-        calls.spawn_local(one_after_the_other(load.clone(), caller(connection.clone())));
+        calls.spawn_local(run_sequentially(load.clone(), caller(connection.clone())));
     }
     while calls.join_next().await.is_some() {}
 }
@@ -68,7 +68,7 @@ async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Opti
     }
 }
 
-async fn one_after_the_other(load: Load, mut caller: Caller) {
+async fn run_sequentially(load: Load, mut caller: Caller) {
     let mut idle_since = None;
     loop {
         let (op, due) = match load.next(idle_since) {

@@ -15,7 +15,7 @@ use tokio::task::LocalSet;
 /// How long to wait for the operations that are still in flight when the measurement ends.
 const DRAIN: Duration = Duration::from_secs(10);
 /// The interval between progress updates.
-const GLANCE: Duration = Duration::from_millis(250);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of owners that write each put, with the default `n`.
 const OWNERS: u64 = 3;
 /// A fill fails if it makes no progress for this long.
@@ -31,7 +31,7 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
         .run_until(async {
             let mut workers = spawn(&load, target, args);
             let mut progressed = Instant::now();
-            while !matches!(tokio::time::timeout(GLANCE, workers.join_next()).await, Ok(None)) {
+            while !matches!(tokio::time::timeout(PROGRESS_INTERVAL, workers.join_next()).await, Ok(None)) {
                 if load.completed() > bar.position() {
                     progressed = Instant::now();
                 }
@@ -84,7 +84,7 @@ pub(super) async fn measure(
             let drained = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
             workers.abort_all();
             if drained.is_err() {
-                load.recorder().unanswered(load.under_way());
+                load.recorder().unanswered(load.in_flight());
             }
             let spent = after.since(&before, elapsed);
             let engines = engines_after.since(&engines_before, puts * OWNERS);
@@ -105,7 +105,7 @@ async fn engines(target: Target<'_>) -> Engines {
 async fn watch(load: &Load, bar: &ProgressBar, duration: Duration) {
     let end = tokio::time::Instant::now() + duration;
     while tokio::time::Instant::now() < end {
-        let step = tokio::time::Instant::now() + GLANCE;
+        let step = tokio::time::Instant::now() + PROGRESS_INTERVAL;
         tokio::time::sleep_until(step.min(end)).await;
         bar.set_position(load.completed());
     }

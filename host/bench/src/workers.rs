@@ -1,6 +1,6 @@
 //! The workers that put a load on the servers.
 
-use crate::args::{BenchArgs, Link, Other};
+use crate::args::{BenchArgs, ClientKind, OtherStore};
 use crate::load::Load;
 use crate::{session, unary};
 use mks_client::Client;
@@ -14,7 +14,7 @@ const FILL_CONCURRENCY_MIN: u32 = 256;
 pub(super) enum Target<'a> {
     Nodes(&'a Client),
     /// Another store and its client addresses. For Redis, the primary comes first.
-    Other(Other, &'a [String]),
+    Other(OtherStore, &'a [String]),
 }
 
 /// Starts the workers that keep `concurrency` operations in flight, spread evenly over the servers that accept them.
@@ -23,25 +23,25 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
     let concurrency = if filling { args.concurrency.max(FILL_CONCURRENCY_MIN) } else { args.concurrency };
     let mut workers = JoinSet::new();
     match target {
-        Target::Nodes(client) if args.client == Link::Ring => {
+        Target::Nodes(client) if args.client == ClientKind::Ring => {
             workers.spawn_local(unary::run_library(load.clone(), client.clone(), concurrency));
         }
         Target::Nodes(client) => {
             for (address, slots) in shares(client.addresses(), concurrency) {
                 let (load, credentials) = (load.clone(), client.credentials().clone());
-                if args.client == Link::Unary {
+                if args.client == ClientKind::Unary {
                     workers.spawn_local(unary::run(load, address, credentials, slots));
                 } else {
                     workers.spawn_local(session::run(load, address, credentials, slots));
                 }
             }
         }
-        Target::Other(Other::Etcd, addresses) => {
+        Target::Other(OtherStore::Etcd, addresses) => {
             for (address, slots) in shares(addresses, concurrency) {
                 workers.spawn_local(unary::run_etcd(load.clone(), address, slots));
             }
         }
-        Target::Other(Other::Redis, addresses) => {
+        Target::Other(OtherStore::Redis, addresses) => {
             for _ in 0..concurrency {
                 workers.spawn_local(unary::run_redis(load.clone(), addresses[0].clone()));
             }

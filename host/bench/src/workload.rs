@@ -10,7 +10,7 @@ use rand_distr::{Distribution as _, Zipf};
 
 /// Values are slices of a pool of random bytes, at this number of different offsets, so that no engine can compress
 /// them away.
-const VALUE_PLACES: usize = 4_096;
+const VALUE_OFFSETS: usize = 4_096;
 
 /// Which operations to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Workload {
     pub(super) fn new(args: &BenchArgs, plan: Plan) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let value_size = args.value_size as usize;
-        let mut pool = vec![0; value_size + VALUE_PLACES];
+        let mut pool = vec![0; value_size + VALUE_OFFSETS];
         rng.fill_bytes(&mut pool);
         let deadline_ms = args.deadline.map(|deadline| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         let durability = durability(args.durability).into();
@@ -118,7 +118,7 @@ impl Workload {
         if is_read {
             return Some(Op::Get(GetRequest { key, options: Some(self.read.clone()) }));
         }
-        let start = self.rng.random_range(0..VALUE_PLACES);
+        let start = self.rng.random_range(0..VALUE_OFFSETS);
         let value = self.pool.slice(start..start + self.value_size);
         Some(Op::Put(PutRequest { key, value, options: Some(self.write.clone()) }))
     }

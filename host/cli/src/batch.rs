@@ -161,7 +161,7 @@ struct Tally {
     written: u64,
     failed: u64,
     /// The failed items that did not reach their quorum.
-    missed: u64,
+    quorum_missed: u64,
     shown: Vec<(u64, ErrorDetail)>,
 }
 
@@ -180,7 +180,7 @@ impl Tally {
                 },
             };
             self.failed += 1;
-            self.missed += u64::from(Failure::refused(detail.clone()).exit_code() == 4);
+            self.quorum_missed += u64::from(Failure::refused(detail.clone()).exit_code() == 4);
             if self.shown.len() < FAILURES_SHOWN_MAX {
                 self.shown.push((*line, detail));
             }
@@ -246,7 +246,7 @@ fn report(tally: &Tally, output: &Output) -> Result<(), Failure> {
             output.remark(&format!("line {line}: {}", Failure::refused(detail.clone())));
         }
     }
-    let reason = if tally.missed == tally.failed { "TIMEOUT" } else { "BATCH_FAILED" };
+    let reason = if tally.quorum_missed == tally.failed { "TIMEOUT" } else { "BATCH_FAILED" };
     let message = format!(
         "{} items failed. You can send the file again; that also overwrites newer values of the items that succeeded",
         tally.failed
@@ -334,7 +334,7 @@ mod tests {
         let late = ErrorDetail { reason: "TIMEOUT".into(), ..ErrorDetail::default() };
         let late = BatchResult { result: Some(ItemResult::Error(late)) };
         tally.add(&[1, 5, 9], vec![written, late, BatchResult { result: None }]);
-        assert_eq!((tally.written, tally.failed, tally.missed), (1, 2, 1));
+        assert_eq!((tally.written, tally.failed, tally.quorum_missed), (1, 2, 1));
         assert_eq!(tally.shown.iter().map(|(line, _)| *line).collect::<Vec<_>>(), [5, 9]);
     }
 }

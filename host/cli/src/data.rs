@@ -263,7 +263,7 @@ pub(super) async fn get(client: &Client, args: &GetArgs, output: &Output) -> Res
         output.remark(&format!(
             "note: the key has {all} siblings (concurrent values), printed one after the other; --json separates \
              them{}",
-            settle(&context)
+            resolve_advice(&context)
         ));
     }
     output.raw(&version.value)?;
@@ -277,7 +277,7 @@ pub(super) async fn get(client: &Client, args: &GetArgs, output: &Output) -> Res
 }
 
 /// The advice on how to resolve siblings. Empty outside causal keyspaces.
-fn settle(context: &Bytes) -> &'static str {
+fn resolve_advice(context: &Bytes) -> &'static str {
     if context.is_empty() {
         ""
     } else {

@@ -3,10 +3,10 @@
 //! Several segments are scanned concurrently. A checkpoint in `FILE.resume` records the scan token of each segment and
 //! the matching length of the file. `--resume` truncates the file to that length and continues the scans.
 
+use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
-use crate::turn::in_turn;
 use crate::{export_csv, state_file, units};
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
@@ -60,7 +60,7 @@ pub(super) struct ExportArgs {
 
 /// The content of `FILE.resume`.
 #[derive(Debug, Serialize, Deserialize)]
-struct Saved {
+struct Checkpoint {
     keyspace: String,
     format: Format,
     /// The length of the exported file at the checkpoint.
@@ -70,7 +70,7 @@ struct Saved {
     segments: Vec<Option<String>>,
 }
 
-fn saved_path(file: &Path) -> PathBuf {
+fn checkpoint_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push(".resume");
     name.into()
@@ -80,7 +80,7 @@ fn saved_path(file: &Path) -> PathBuf {
 struct Target {
     out: Box<dyn Write>,
     file: Option<File>,
-    saved: Saved,
+    saved: Checkpoint,
 }
 
 impl Target {
@@ -92,14 +92,14 @@ impl Target {
         };
         let segments = vec![Some(String::new()); args.segments as usize];
         let format = args.format.unwrap_or(by_name);
-        let new = Saved { keyspace: args.keyspace.clone(), format, bytes: 0, keys: 0, segments };
+        let new = Checkpoint { keyspace: args.keyspace.clone(), format, bytes: 0, keys: 0, segments };
         if args.file.as_os_str() == "-" {
             if args.resume {
                 return Err(Failure::Usage("--resume needs the file of the interrupted export".to_owned()));
             }
             return Ok(Self { out: Box::new(BufWriter::new(Stdout::new())), file: None, saved: new });
         }
-        let (path, shown) = (saved_path(&args.file), args.file.display());
+        let (path, shown) = (checkpoint_path(&args.file), args.file.display());
         let saved = if args.resume {
             let text = std::fs::read(&path).with_context(|| {
                 format!(
@@ -107,7 +107,7 @@ impl Target {
                     path.display()
                 )
             })?;
-            let saved: Saved =
+            let saved: Checkpoint =
                 serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
             let same = saved.keyspace == args.keyspace && args.format.is_none_or(|format| format == saved.format);
             let other = "the interrupted export had another keyspace or format; continue it with the same options";
@@ -137,7 +137,7 @@ impl Target {
         let Some(file) = &self.file else { return Ok(()) };
         file.sync_data()?;
         self.saved.bytes = file.metadata()?.len();
-        state_file::replace(&saved_path(&args.file), &serde_json::to_vec(&self.saved)?)
+        state_file::replace(&checkpoint_path(&args.file), &serde_json::to_vec(&self.saved)?)
     }
 
     fn write(&mut self, items: &[Item]) -> anyhow::Result<()> {
@@ -160,7 +160,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
     if let Err(failure) = copy(client, args, &mut target).await {
         if target.file.is_some() && target.saved.keys == 0 {
-            drop([&args.file, &saved_path(&args.file)].map(std::fs::remove_file));
+            drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
         } else if target.file.is_some() {
             output.remark(&format!(
                 "{} keys are in {}. Continue with: mks export {} --keyspace {} --resume",
@@ -176,7 +176,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     if target.file.is_none() {
         return Ok(());
     }
-    let path = saved_path(&args.file);
+    let path = checkpoint_path(&args.file);
     std::fs::remove_file(&path).with_context(|| format!("can't remove {}", path.display()))?;
     let summary = json!({ "keys": target.saved.keys, "bytes": target.saved.bytes, "file": args.file });
     output.result(&summary, |_| format!("{} exported to {}", units::keys(target.saved.keys), args.file.display()))
@@ -225,7 +225,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
     Ok(())
 }
 
-fn ensure_all_read(saved: &Saved) -> anyhow::Result<()> {
+fn ensure_all_read(saved: &Checkpoint) -> anyhow::Result<()> {
     ensure!(saved.segments.iter().all(Option::is_none), "the export ended early; continue with --resume");
     Ok(())
 }
@@ -233,6 +233,6 @@ fn ensure_all_read(saved: &Saved) -> anyhow::Result<()> {
 type Part = (usize, Scan, Result<Option<mks_proto::v1::ScanResponse>, mks_client::Error>);
 
 async fn part(segment: usize, mut scan: Scan, deadline: Option<Duration>) -> Part {
-    let answer = in_turn(deadline, async || scan.next().await).await;
+    let answer = retry_while_busy(deadline, async || scan.next().await).await;
     (segment, scan, answer)
 }

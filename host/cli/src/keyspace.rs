@@ -1,11 +1,11 @@
 //! `keyspace`: create, list and alter keyspaces.
 
+use crate::author::with_author;
 use crate::failure::Failure;
 use crate::keyspace_drop::{DropArgs, drop_keyspace};
 use crate::moves::{self, Until};
 use crate::node::{PlanArgs, plan_json, plan_text};
 use crate::output::{Output, table};
-use crate::signature::signed;
 use crate::units;
 use clap::{Args, Subcommand};
 use mks_client::{Channel, Client, Durability, Retry, durability};
@@ -95,7 +95,7 @@ pub(super) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
     match command {
         KeyspaceCommand::Create { name, n, definition } => {
             let ask = |mut admin: Admin| {
-                let request = signed(CreateKeyspaceRequest { keyspace: Some(definition.definition(name, *n)) });
+                let request = with_author(CreateKeyspaceRequest { keyspace: Some(definition.definition(name, *n)) });
                 async move { admin.create_keyspace(request).await }
             };
             let made = client.admin(Retry::Write, ask).await?;
@@ -131,7 +131,7 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         return output.result(&keyspace_json(&response), text);
     }
     let ask = |mut admin: Admin| {
-        let request = signed(request.clone());
+        let request = with_author(request.clone());
         async move { admin.alter_keyspace(request).await }
     };
     let mut altered = client.admin(Retry::Write, ask).await?;

@@ -1,8 +1,8 @@
 //! `keyspace drop`: removes a keyspace with its data, once the operator has confirmed it.
 
+use crate::author::with_author;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::signature::signed;
 use clap::Args;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
@@ -50,7 +50,7 @@ pub(super) async fn drop_keyspace(client: &Client, args: &DropArgs, output: &Out
         }
     }
     let ask = |mut admin: Admin| {
-        let request = signed(DropKeyspaceRequest { keyspace: name.clone(), planned_in: *planned_in });
+        let request = with_author(DropKeyspaceRequest { keyspace: name.clone(), planned_in: *planned_in });
         async move { admin.drop_keyspace(request).await }
     };
     let dropped = client.admin(Retry::Write, ask).await?;

@@ -10,13 +10,13 @@ mod json_lines;
 mod state_file;
 mod credentials;
 mod sent_ids;
-mod turn;
+mod busy;
 
 mod access;
 
 mod cert;
 
-mod signature;
+mod author;
 mod follow;
 mod key;
 mod make;
@@ -185,7 +185,7 @@ enum Command {
     },
     /// Run a baseline server that exchanges quorum messages but stores nothing (used by `bench --limits`)
     #[command(hide = true)]
-    BenchFloorNode(mks_bench::FloorArgs),
+    BenchFloorNode(mks_bench::BaselineArgs),
 }
 
 /// Parses the command line, runs the command, and returns the exit code.
@@ -216,25 +216,25 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
         Command::Completions { shell } => return manuals::completions(Cli::command(), shell, output),
         Command::Man { directory } => return manuals::man_pages(Cli::command(), &directory),
-        Command::BenchFloorNode(args) => return Ok(mks_bench::floor_node(&args)?),
+        Command::BenchFloorNode(args) => return Ok(mks_bench::baseline_node(&args)?),
         _ => {}
     }
     let client = common.credentials.client(&common.addr)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from)?;
     runtime.block_on(async {
-        let Some(path) = &common.session else { return ask(&client, command, output).await };
+        let Some(path) = &common.session else { return run_remote(&client, command, output).await };
         let token = state_file::read_token(path)?.unwrap_or(NEW_SESSION.into());
         // Write the file first, so that an unwritable file fails the command before any key changes.
         state_file::write_token(path, &token)?;
         let client = client.session(Some(token));
-        let done = ask(&client, command, output).await;
+        let done = run_remote(&client, command, output).await;
         state_file::write_token(path, &client.session_token().await.unwrap_or_default())?;
         done
     })
 }
 
 /// Runs a command that talks to nodes.
-async fn ask(client: &Client, command: Command, output: &Output) -> Result<(), Failure> {
+async fn run_remote(client: &Client, command: Command, output: &Output) -> Result<(), Failure> {
     match command {
         Command::Put(args) => data::put(client, &args, output).await,
         Command::Get(args) => data::get(client, &args, output).await,

@@ -1,10 +1,10 @@
 //! `mks range` lists the keys under a partition key, and `mks list` lists the keys of a keyspace.
 
+use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::terminal::{readable, shortened};
-use crate::turn::in_turn;
 use crate::units;
 use bytes::Bytes;
 use clap::Args;
@@ -120,7 +120,7 @@ pub(super) async fn list(client: &Client, args: &ListArgs, output: &Output) -> R
         ..ScanRequest::default()
     });
     let (mut count, mut items) = (0, Vec::new());
-    while let Some(part) = in_turn(page.read.deadline, async || scan.next().await).await? {
+    while let Some(part) = retry_while_busy(page.read.deadline, async || scan.next().await).await? {
         count += part.count;
         items.extend(part.items);
         if items.len() >= PAGE_ITEMS as usize {

@@ -31,7 +31,7 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
         javascript::component(&canonical()?)
     } else if is_there("Cargo.toml") {
         let module = module(&canonical()?)?;
-        wants_no_browser(directory, &module)?;
+        reject_browser_imports(directory, &module)?;
         encode(&module)
     } else if is_there("plugin.c") {
         encode(&c::module(&canonical()?)?)
@@ -47,7 +47,7 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if the component was built with an old jco, which rounds them.
-pub(crate) fn exact_numbers(component: &[u8]) -> Result<()> {
+pub(crate) fn check_exact_numbers(component: &[u8]) -> Result<()> {
     if mks_sandbox::rounds_numbers(component) {
         bail!(
             "an old jco built this plugin: it sees rounded timestamps, so it may keep the earlier of two writes. Set \
@@ -58,7 +58,7 @@ pub(crate) fn exact_numbers(component: &[u8]) -> Result<()> {
 }
 
 /// Rejects a module that imports browser functions through wasm-bindgen. The error names the responsible dependencies.
-fn wants_no_browser(directory: &Path, module: &[u8]) -> Result<()> {
+fn reject_browser_imports(directory: &Path, module: &[u8]) -> Result<()> {
     if !module.windows(WASM_BINDGEN.len()).any(|bytes| bytes == WASM_BINDGEN) {
         return Ok(());
     }

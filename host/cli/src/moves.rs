@@ -15,7 +15,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 /// Time between two queries. Rates are averages over this time.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one node may take to answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of partitions in the table. Partitions in progress come first.
@@ -45,14 +45,14 @@ pub(super) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
         wait(client, &Until { epoch, asked, leaving, keyspaces }, output).await?;
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all data has moved".to_owned());
     }
-    let mut before = look(client).await?;
+    let mut before = snapshot(client).await?;
     // A rate needs two snapshots. If nothing moves, one is enough.
     if before.is_over() {
         return output.result(&before.json(None), |_| before.text(None));
     }
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let now = look(client).await?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let now = snapshot(client).await?;
         let clear = args.watch && !output.is_json() && std::io::stdout().is_terminal();
         output.result(&now.json(Some(&before)), |_| {
             let text = now.text(Some(&before));
@@ -67,7 +67,7 @@ pub(super) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
 
 /// The `Moves` responses of all nodes at about the same time.
 #[derive(Debug)]
-struct Look {
+struct Snapshot {
     at: Instant,
     /// The response of the node with the latest epoch.
     latest: MovesResponse,
@@ -81,7 +81,7 @@ struct Look {
 ///
 /// # Errors
 /// Fails if no node responds.
-async fn look(client: &Client) -> Result<Look, Failure> {
+async fn snapshot(client: &Client) -> Result<Snapshot, Failure> {
     let members = client.members().await?;
     let alive = members.iter().filter(|member| member.standing() != Standing::Dead);
     let answers = join_all(alive.map(async |member| (member.node, ask(client, &member.client_address).await))).await;
@@ -99,7 +99,7 @@ async fn look(client: &Client) -> Result<Look, Failure> {
             Err(reason) => silent.push((node, reason)),
         }
     }
-    Ok(Look { at: Instant::now(), latest, moves, silent })
+    Ok(Snapshot { at: Instant::now(), latest, moves, silent })
 }
 
 async fn ask(client: &Client, address: &str) -> Result<MovesResponse, String> {
@@ -112,7 +112,7 @@ async fn ask(client: &Client, address: &str) -> Result<MovesResponse, String> {
     tokio::time::timeout(ANSWER_WAIT, answer).await.unwrap_or_else(|_| Err(silence()))
 }
 
-impl Look {
+impl Snapshot {
     fn is_over(&self) -> bool {
         let MovesResponse { asked, settled, change, leaving, keyspaces, .. } = &self.latest;
         let done = settled >= asked && change.is_none() && leaving.is_empty() && keyspaces.is_empty();
@@ -283,7 +283,7 @@ pub(super) async fn wait(client: &Client, until: &Until, output: &Output) -> Res
             bar.suspend(|| now.waits.iter().for_each(|wait| output.remark(wait)));
             said = now.waits;
         }
-        tokio::time::sleep(LOOK_EVERY / 4).await;
+        tokio::time::sleep(POLL_INTERVAL / 4).await;
     }
 }
 
@@ -307,12 +307,12 @@ mod tests {
         (4, PartitionMove { partition, way, state, bytes, error, needed: 2, ..PartitionMove::default() })
     }
 
-    fn seen(at: Instant, left: u32, moves: Vec<(u64, PartitionMove)>) -> Look {
+    fn seen(at: Instant, left: u32, moves: Vec<(u64, PartitionMove)>) -> Snapshot {
         let change =
             TableChange { id: 3, partitions: 192, left, left_then: 192, known_ms: 10_000, ..Default::default() };
         let waits = vec!["change 3: still to be fetched by n4".to_owned()];
         let latest = MovesResponse { asked: 1, settled: 1, change: Some(change), waits, ..Default::default() };
-        Look { at, latest, moves, silent: vec![(2, "connection refused".to_owned())] }
+        Snapshot { at, latest, moves, silent: vec![(2, "connection refused".to_owned())] }
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! `mks node`: lists the members, and changes the membership.
 
+use crate::author::with_author;
 use crate::failure::Failure;
 use crate::moves::{self, Until};
 use crate::output::{Output, table};
-use crate::signature::signed;
 use crate::units;
 use clap::{Args, Subcommand};
 use mks_client::{Channel, Client, Retry};
@@ -29,7 +29,7 @@ pub(super) enum NodeCommand {
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<u64>,
         #[command(flatten)]
-        how: HowArgs,
+        how: ChangeArgs,
     },
     /// Move all data off nodes, then remove them from the cluster
     Leave {
@@ -41,7 +41,7 @@ pub(super) enum NodeCommand {
         #[arg(long)]
         dead: bool,
         #[command(flatten)]
-        how: HowArgs,
+        how: ChangeArgs,
     },
     /// Replace a dead node by a node that has joined and was not accepted yet
     Replace {
@@ -52,7 +52,7 @@ pub(super) enum NodeCommand {
         #[arg(long, value_name = "NODE")]
         by: u64,
         #[command(flatten)]
-        how: HowArgs,
+        how: ChangeArgs,
     },
     /// Change a node's share of the data
     Weight {
@@ -62,7 +62,7 @@ pub(super) enum NodeCommand {
         #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
         weight: u32,
         #[command(flatten)]
-        how: HowArgs,
+        how: ChangeArgs,
     },
     /// Change the failure domain of a node
     Zone {
@@ -71,13 +71,13 @@ pub(super) enum NodeCommand {
         /// Name of the zone; "" makes the node a zone of its own
         zone: String,
         #[command(flatten)]
-        how: HowArgs,
+        how: ChangeArgs,
     },
 }
 
 /// The options that all membership changes share.
 #[derive(Clone, Copy, Debug, Args)]
-pub(super) struct HowArgs {
+pub(super) struct ChangeArgs {
     #[command(flatten)]
     asked: PlanArgs,
     /// Declare a node dead although it answers gossip; first make sure that its process has ended
@@ -116,7 +116,7 @@ impl PlanArgs {
 
 impl NodeCommand {
     /// The membership changes that the command requests, or `None` for [`NodeCommand::List`].
-    fn wishes(&self) -> Option<(Vec<Asked>, HowArgs)> {
+    fn requested_changes(&self) -> Option<(Vec<Asked>, ChangeArgs)> {
         Some(match self {
             Self::List => return None,
             Self::Accept { nodes, how } => {
@@ -141,8 +141,10 @@ impl NodeCommand {
 }
 
 pub(super) async fn node(client: &Client, command: &NodeCommand, output: &Output) -> Result<(), Failure> {
-    let Some((wishes, HowArgs { asked, force })) = command.wishes() else { return list(client, output).await };
-    let wishes = wishes.into_iter().map(|wish| Wish { wish: Some(wish) }).collect();
+    let Some((wishes, ChangeArgs { asked, force })) = command.requested_changes() else {
+        return list(client, output).await;
+    };
+    let wishes = wishes.into_iter().map(|change| Wish { wish: Some(change) }).collect();
     if asked.plan {
         let request = PlanChangeRequest { wishes, force };
         let ask = |mut admin: Admin| {
@@ -154,7 +156,7 @@ pub(super) async fn node(client: &Client, command: &NodeCommand, output: &Output
     }
     let request = ChangeMembersRequest { wishes, force, planned_in: asked.planned_in };
     let ask = |mut admin: Admin| {
-        let request = signed(request.clone());
+        let request = with_author(request.clone());
         async move { admin.change_members(request).await }
     };
     let plan = client.admin(Retry::Write, ask).await?;
@@ -204,7 +206,7 @@ async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
     output.result(&json, |_| list_text(&members))
 }
 
-pub(super) fn standing(member: &MemberStatus) -> &'static str {
+pub(super) fn member_state(member: &MemberStatus) -> &'static str {
     match member.standing() {
         Standing::Unspecified => "unknown",
         Standing::Joining => "joining",
@@ -225,7 +227,7 @@ pub(super) fn role(member: &MemberStatus) -> &'static str {
 
 fn member_json(member: &MemberStatus) -> Value {
     json!({
-        "node": member.node, "standing": standing(member), "alive": member.alive, "zone": member.zone,
+        "node": member.node, "standing": member_state(member), "alive": member.alive, "zone": member.zone,
         "weight": member.weight, "partitions": member.partitions, "partitions_next": member.partitions_next,
         "voter": member.voter, "leader": member.leader, "incarnation": member.incarnation,
         "client_address": member.client_address, "peer_address": member.peer_address,
@@ -242,7 +244,7 @@ fn list_text(members: &[MemberStatus]) -> String {
         };
         rows.add_row([
             member.node.to_string(),
-            standing(member).to_owned(),
+            member_state(member).to_owned(),
             if member.alive { "alive".to_owned() } else { "DOWN".to_owned() },
             member.zone.clone(),
             member.weight.to_string(),

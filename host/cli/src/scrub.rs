@@ -75,12 +75,12 @@ fn faults_text(faults: &[DiskFault]) -> String {
     let mut text = String::new();
     for fault in faults {
         let key = if fault.key.is_empty() { String::new() } else { format!(", key {}", fault.key) };
-        let mended = match fault.mended_ms {
+        let repaired = match fault.mended_ms {
             0 => "not repaired yet".to_owned(),
             ms => format!("repaired after {}", units::span(ms.saturating_sub(fault.found_ms))),
         };
         let DiskFault { kind, partition, bucket, .. } = fault;
-        let _ = write!(text, "\n  {kind}: partition {partition}, bucket {bucket}{key}, {mended}");
+        let _ = write!(text, "\n  {kind}: partition {partition}, bucket {bucket}{key}, {repaired}");
     }
     text
 }
@@ -136,8 +136,9 @@ mod tests {
             "{text}"
         );
         assert_eq!(progress_json(&bad)["faults"][0]["mended_ms"], Value::Null);
-        let mended = DiskFault { mended_ms: 3_000, ..fault };
-        let text = status_text(&ScrubStatus { passes: 2, damaged: 1, faults: vec![mended], ..ScrubStatus::default() });
+        let repaired = DiskFault { mended_ms: 3_000, ..fault };
+        let text =
+            status_text(&ScrubStatus { passes: 2, damaged: 1, faults: vec![repaired], ..ScrubStatus::default() });
         assert!(text.starts_with("scrub: 2 passes") && text.contains("repaired after 2.0 s"), "{text}");
     }
 }

@@ -1,7 +1,7 @@
 //! `mks status`: shows the state of one node, and its view of the cluster.
 
 use crate::failure::Failure;
-use crate::node::{role, standing};
+use crate::node::{member_state, role};
 use crate::output::{Output, table};
 use crate::{scrub, storage, units, warning};
 use mks::format::warning::Code;
@@ -44,7 +44,7 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
             "clock_offset_ms": member.clock_offset_ms, "leader": member.leader, "voter": member.voter,
             "partitions": member.partitions, "hints": member.hints, "hint_bytes": member.hint_bytes,
             "hints_since_ms": member.hints_since_ms, "hints_counted": member.hints_counted,
-            "needs_sync": member.needs_sync, "standing": standing(member),
+            "needs_sync": member.needs_sync, "standing": member_state(member),
             "partitions_next": member.partitions_next,
         })).collect::<Vec<_>>(),
     })
@@ -57,9 +57,9 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     let _ = writeln!(text, "node {node} of cluster {cluster}, epoch {epoch}, mks {version}");
     let ready = if status.ready { "serving" } else { "not serving" };
     let (up, memory) = (units::span(status.uptime_ms), units::bytes(status.resident_bytes));
-    let figures = format!("; up {up}, {memory} resident, {} operations in progress", status.operations);
+    let stats = format!("; up {up}, {memory} resident, {} operations in progress", status.operations);
     // A user without the right `observe` receives no statistics.
-    let _ = writeln!(text, "{ready}{}", if status.uptime_ms == 0 { "" } else { &figures });
+    let _ = writeln!(text, "{ready}{}", if status.uptime_ms == 0 { "" } else { &stats });
     if let Some(store) = &status.store {
         let disk = units::bytes(store.disk_bytes);
         let _ = writeln!(
@@ -146,14 +146,14 @@ fn members_text(members: &[MemberStatus]) -> String {
             member.peer_address.clone(),
             member.http_address.clone(),
             format!("{:+} ms", member.clock_offset_ms),
-            owed_text(member),
+            pending_text(member),
         ]);
     }
     rows.to_string()
 }
 
 /// Describes the hints and anti-entropy work that the queried node has pending for a member.
-fn owed_text(member: &MemberStatus) -> String {
+fn pending_text(member: &MemberStatus) -> String {
     let mut parts = Vec::new();
     if member.hints > 0 {
         parts.push(format!("{} hints ({})", member.hints, units::bytes(member.hint_bytes)));
@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn a_member_that_is_down_stands_out() {
-        let owed = MemberStatus { hints: 71, hints_counted: 4, needs_sync: 9, ..MemberStatus::default() };
-        let member = MemberStatus { node: 2, voter: true, clock_offset_ms: -3, ..owed };
+        let pending = MemberStatus { hints: 71, hints_counted: 4, needs_sync: 9, ..MemberStatus::default() };
+        let member = MemberStatus { node: 2, voter: true, clock_offset_ms: -3, ..pending };
         let text = members_text(&[member]);
         let parts = ["DOWN", "voter", "-3 ms", "71 hints (", "4 of them counted", "9 partitions to compare"];
         assert!(parts.iter().all(|part| text.contains(part)), "{text}");

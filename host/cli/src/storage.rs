@@ -17,7 +17,7 @@ use mks::boot::adapters::{self, Chosen};
 use mks::boot::config::{Config, Flag, Sources};
 use mks_proto::v1::StoreShadow;
 use mks_sandbox::{Sandbox, SandboxOptions};
-use mks_store::{Difference, Engine, Migrated, Options, Stack, Swapping, TableCompared, TableSum, Verified};
+use mks_store::{Difference, Engine, Migrated, Options, Stack, SwapProgress, TableCompared, TableDigest, Verified};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,17 +29,17 @@ pub(super) enum StorageCommand {
     /// Copy a stopped node's data to another engine, or through other adapters
     Migrate(MigrateArgs),
     /// Compare every entry of a stopped node's store with its shadow, the copy on the engine of storage.shadow
-    Verify(Place),
+    Verify(DataDirArgs),
     /// Compare a stopped node's store with its shadow, and replace the store if nothing differs
     ///
     /// Afterwards, set storage.adapter of the node to the engine of the shadow. The old store is kept until the node
     /// has started: to go back to it, start the node with the old engine in storage.adapter.
-    Promote(Place),
+    Promote(DataDirArgs),
 }
 
 /// The options that locate a stopped node's data.
 #[derive(Clone, Debug, Args)]
-pub(super) struct Place {
+pub(super) struct DataDirArgs {
     /// Configuration file of the node
     #[arg(long, env = "MKS_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -55,7 +55,7 @@ pub(super) struct Place {
 #[derive(Clone, Debug, Args)]
 pub(super) struct MigrateArgs {
     #[command(flatten)]
-    place: Place,
+    place: DataDirArgs,
     /// The adapters and engine that wrote the data. Needed if they have secrets; refused if they did not write it
     /// [default: as recorded in the data directory]
     #[arg(long, value_name = "CHAIN")]
@@ -76,7 +76,7 @@ pub(super) fn storage(command: &StorageCommand, output: &Output) -> Result<(), F
 fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     let to = args.place.load("--to", args.to.as_deref(), &[])?;
     let data_dir = &to.node.data_dir;
-    ensure_there(&to)?;
+    ensure_on_disk(&to)?;
     let _lock = boot::lock(data_dir)?;
     let sandbox = sandbox(&to)?;
     let found = mks_store::stack_of(&adapters::store_directory(&to)).map_err(anyhow::Error::from)?;
@@ -109,7 +109,7 @@ fn sandbox(config: &Config) -> anyhow::Result<Arc<Sandbox>> {
 }
 
 /// Checks that the data directory exists, and that the engine is not `memory`, which would lose the copy at once.
-fn ensure_there(config: &Config) -> anyhow::Result<()> {
+fn ensure_on_disk(config: &Config) -> anyhow::Result<()> {
     let data_dir = &config.node.data_dir;
     ensure!(data_dir.is_dir(), "the data directory {} does not exist", data_dir.display());
     let engine = config.storage.adapter.0.last().map(|link| link.adapter.to_string());
@@ -120,24 +120,24 @@ fn ensure_there(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_from(said: &Stack, found: &Stack) -> anyhow::Result<()> {
-    if said == found {
+fn check_from(claimed: &Stack, found: &Stack) -> anyhow::Result<()> {
+    if claimed == found {
         Ok(())
     } else {
-        Err(anyhow!("the data was written by {found}, not by {said}; nothing was changed"))
+        Err(anyhow!("the data was written by {found}, not by {claimed}; nothing was changed"))
     }
 }
 
 /// Compares a store with its shadow. With `promotes`, replaces the store by the shadow if nothing differs.
-fn verify(place: &Place, promotes: bool, output: &Output) -> Result<(), Failure> {
+fn verify(place: &DataDirArgs, promotes: bool, output: &Output) -> Result<(), Failure> {
     let config = place.load("", None, &[])?;
-    ensure_there(&config)?;
+    ensure_on_disk(&config)?;
     let _lock = boot::lock(&config.node.data_dir)?;
     let components = adapters::engines(&config, &*sandbox(&config)?)?;
     let options = Options { directory: adapters::store_directory(&config), components, ..Options::default() };
     let (began, bar) = (Instant::now(), progress("comparing", Some(0)));
     let mut watch = |verified: &Verified| {
-        bar.set_length(verified.about.max(verified.entries()));
+        bar.set_length(verified.records_estimate.max(verified.entries()));
         bar.set_position(verified.entries());
     };
     let work = if promotes { mks_store::promote } else { mks_store::verify };
@@ -155,7 +155,7 @@ fn verify(place: &Place, promotes: bool, output: &Output) -> Result<(), Failure>
     Err(anyhow!("the store and its shadow DIFFER in {differing} of {entries} entries{unchanged}").into())
 }
 
-impl Place {
+impl DataDirArgs {
     /// Loads the node's configuration, with `chain` as `storage.adapter` and the overrides in `more`. Errors cite the
     /// flag `name`.
     fn load(&self, name: &str, chain: Option<&str>, more: &[(&str, &str)]) -> Result<Config, Failure> {
@@ -178,8 +178,8 @@ impl Place {
 }
 
 /// Updates the progress bar of a migration. Copying fills the first half, and verifying the copy fills the second.
-fn show(bar: &ProgressBar, swapping: &Swapping) -> bool {
-    let half = swapping.about.max(swapping.entries);
+fn show(bar: &ProgressBar, swapping: &SwapProgress) -> bool {
+    let half = swapping.records_estimate.max(swapping.entries);
     bar.set_length(2 * half);
     bar.set_message(if swapping.checking { "comparing" } else { "copying" });
     bar.set_position(swapping.entries + if swapping.checking { half } else { 0 });
@@ -194,8 +194,8 @@ fn report(migrated: Option<&Migrated>, asked: &Stack, seconds: f64) -> Value {
     let Some(Migrated { from, to, tables, bytes_before, bytes_after }) = migrated else {
         return json!({ "copied": false, "to": stack_json(asked) });
     };
-    let table = |sum: &TableSum| {
-        let TableSum { table, entries, digest } = sum;
+    let table = |sum: &TableDigest| {
+        let TableDigest { table, entries, digest } = sum;
         json!({ "table": table.name(), "entries": entries, "digest": format!("{digest:016x}") })
     };
     json!({
@@ -206,7 +206,7 @@ fn report(migrated: Option<&Migrated>, asked: &Stack, seconds: f64) -> Value {
 
 fn text(Migrated { from, to, tables, bytes_before, bytes_after }: &Migrated, seconds: f64) -> String {
     let mut rows = table(&["table", "entries", "digest"]);
-    for TableSum { table, entries, digest } in tables {
+    for TableDigest { table, entries, digest } in tables {
         rows.add_row([table.name().to_owned(), entries.to_string(), format!("{digest:016x}")]);
     }
     let (before, after) = (HumanBytes(*bytes_before), HumanBytes(*bytes_after));
@@ -224,7 +224,7 @@ fn verified_json(verified: &Verified, promoted: bool, seconds: f64) -> Value {
         let TableCompared { table, entries, differing } = compared;
         json!({ "table": table.name(), "entries": entries, "differing": differing })
     };
-    let sample = |Difference { table, key, how }: &Difference| json!({ "table": table.name(), "key": key.escape_ascii().to_string(), "how": how.name() });
+    let sample = |Difference { table, key, kind }: &Difference| json!({ "table": table.name(), "key": key.escape_ascii().to_string(), "how": kind.name() });
     json!({
         "same": verified.differing() == 0, "promoted": promoted, "entries": verified.entries(),
         "differing": verified.differing(), "store": stack_json(&verified.store), "shadow": stack_json(&verified.shadow),

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 const EXCERPT_CHARS: usize = 60;
 
 /// Whether a terminal interprets the character: a control character or a bidirectional override.
-fn is_obeyed(character: char) -> bool {
+fn needs_escape(character: char) -> bool {
     character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
@@ -18,7 +18,7 @@ pub(crate) fn readable(bytes: &[u8]) -> String {
 }
 
 fn one_line(text: &str) -> String {
-    text.chars().flat_map(|c| if is_obeyed(c) { c.escape_default().collect() } else { vec![c] }).collect()
+    text.chars().flat_map(|c| if needs_escape(c) { c.escape_default().collect() } else { vec![c] }).collect()
 }
 
 /// Truncates a text to [`EXCERPT_CHARS`] characters, and marks the cut with an ellipsis.
@@ -38,7 +38,7 @@ pub(crate) fn excerpt(input: impl AsRef<[u8]>) -> String {
 
 /// Escapes control characters as JSON does, except for newlines and tabs. Also escapes invalid UTF-8.
 pub(crate) fn harmless(output: &[u8]) -> Cow<'_, str> {
-    let is_kept = |character: char| !is_obeyed(character) || matches!(character, '\n' | '\t');
+    let is_kept = |character: char| !needs_escape(character) || matches!(character, '\n' | '\t');
     if let Some(text) = std::str::from_utf8(output).ok().filter(|text| text.chars().all(is_kept)) {
         return text.into();
     }

@@ -91,7 +91,7 @@ pub(super) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) ->
 }
 
 pub(super) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
-    let answer = ask(client, &args.key, &args.read, args.question.join(" ")).await?.ok_or(Failure::NotFound)?;
+    let answer = query(client, &args.key, &args.read, args.question.join(" ")).await?.ok_or(Failure::NotFound)?;
     if output.is_json() {
         let text = std::str::from_utf8(&answer).ok();
         let shown = json!({ "answer": text, "answer_base64": STANDARD.encode(&answer) });
@@ -110,7 +110,7 @@ pub(super) async fn counter(client: &Client, command: &CounterCommand, output: &
             report(&operate(client, key, write, operation).await?, output)
         }
         CounterCommand::Get { key, read } => {
-            let answer = ask(client, key, read, String::new()).await?;
+            let answer = query(client, key, read, String::new()).await?;
             let text = answer.as_ref().map_or("0".into(), |answer| String::from_utf8_lossy(answer));
             let number = text.parse::<i64>().map_or_else(|_| Value::from(&*text), Value::from);
             // JavaScript rounds large numbers.
@@ -125,7 +125,7 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
         SetCommand::Add(args) => ("add", args),
         SetCommand::Rm(args) => ("remove", args),
         SetCommand::Members { key, read } => {
-            let answer = ask(client, key, read, String::new()).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
+            let answer = query(client, key, read, String::new()).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
             let members: Vec<String> = serde_json::from_slice(&answer).map_err(|_| {
                 let text = String::from_utf8_lossy(&answer);
                 anyhow::anyhow!(
@@ -163,7 +163,7 @@ async fn operate(
 }
 
 /// Sends a query to the data type. Returns `None` if the key is absent.
-async fn ask(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
+async fn query(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
     let request = ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) };
     Ok(client.view(request).await?.map(|ViewResponse { answer }| answer))
 }

@@ -1,10 +1,10 @@
 //! `watch`: prints changes as they happen.
 
+use crate::busy::retry_while_busy;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::state_file;
 use crate::terminal::readable;
-use crate::turn::in_turn;
 use clap::Args;
 use mks::format::items::{Detail, watch_json};
 use mks_client::{Client, Siblings};
@@ -72,7 +72,7 @@ pub(super) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
     // Continue past the limit until a token is saved. Otherwise the next run would print the last changes again.
     let mut is_unsaved = false;
     while is_unsaved || args.limit.is_none_or(|limit| printed < limit) {
-        let message = in_turn(None, async || watch.next().await).await?;
+        let message = retry_while_busy(None, async || watch.next().await).await?;
         if message.reset && std::mem::take(&mut warns) && !output.is_json() {
             output.remark("the watch was away too long to know all deletes; keys that exist are printed again");
         }

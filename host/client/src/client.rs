@@ -1,9 +1,11 @@
 //! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
 //! safe.
 
-use crate::connect::{ANSWER_BYTES_MAX, Kept, Search, addresses, innermost, is_connection_lost, is_unsent, kv_client};
+use crate::connect::{
+    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, kv_client, root_cause,
+};
 use crate::credentials::{Channel, Credentials};
-use crate::error::{Attempt, Change, Error, NO_LEADER, SILENCE, detail_of, is_elsewhere};
+use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
 use crate::routes::{Link, Routes};
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
@@ -24,9 +26,9 @@ use tonic::{Code, Response, Status};
 const DEADLINE_SLACK: Duration = Duration::from_secs(2);
 /// The client's timeout for a request without a deadline. It is a few seconds above a node's usual maximum deadline of
 /// one minute, which can be configured up to an hour.
-const PATIENCE: Duration = Duration::from_secs(67);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(67);
 /// The deadline for reads of the `Admin` and `Access` services, which nodes answer quickly.
-const READ_PATIENCE: Duration = Duration::from_secs(20);
+const ADMIN_READ_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What the client does if the connection breaks or times out after a request was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +52,7 @@ pub struct Client {
     addresses: Vec<String>,
     credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
-    kept: Arc<Kept>,
+    cached: Arc<CachedConnection>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
     /// The session token. A request holds the lock until its response arrives.
@@ -69,7 +71,7 @@ impl Client {
             addresses: addresses(nodes)?,
             credentials: Arc::default(),
             deadline_ms: None,
-            kept: Arc::default(),
+            cached: Arc::default(),
             routes: None,
             session: None,
         })
@@ -79,7 +81,7 @@ impl Client {
     /// routes by the ring only after [`Self::discover`].
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
-        Self { credentials: Arc::new(credentials), kept: Arc::default(), routes: None, ..self }
+        Self { credentials: Arc::new(credentials), cached: Arc::default(), routes: None, ..self }
     }
 
     /// The client's TLS settings and token.
@@ -169,7 +171,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.ask(retry, (Change::Data, deadline), &[], |_, channel| ask(kv_client(channel))).await
+        self.dispatch(retry, (Change::Data, deadline), &[], |_, channel| ask(kv_client(channel))).await
     }
 
     /// Sends any request to the service `Admin` of the first node that can serve it.
@@ -180,7 +182,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.admin_within(retry, (retry == Retry::Read).then_some(READ_PATIENCE), ask).await
+        self.admin_within(retry, (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE), ask).await
     }
 
     /// Sends a request to the service `Admin`, and gives each node `deadline` to answer. `None` is about a minute.
@@ -197,7 +199,7 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let admin = |channel: Channel| AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
+        self.dispatch(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
     }
 
     /// Sends any request to the service `Access` of the first node that can serve it.
@@ -208,14 +210,14 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let deadline = (retry == Retry::Read).then_some(READ_PATIENCE);
+        let deadline = (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE);
         let access = |channel: Channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.ask(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
+        self.dispatch(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
     }
 
     /// Sends a request with failover: to `owners` first, then to the node that answered last, then to all other
     /// addresses. Every request goes through this function.
-    pub(crate) async fn ask<T, F>(
+    pub(crate) async fn dispatch<T, F>(
         &self,
         retry: Retry,
         (change, deadline): (Change, Option<Duration>),
@@ -225,68 +227,68 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let waited = deadline.map_or(PATIENCE, |deadline| deadline + DEADLINE_SLACK);
-        let (routes, kept) = (self.routes(), self.kept.get());
+        let waited = deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline + DEADLINE_SLACK);
+        let (routes, cached) = (self.routes(), self.cached.get());
         let owners = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
-        let open = owners.chain(kept.as_ref().map(|(address, channel)| (address.as_str(), channel)));
-        let mut search = Search::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
-        let mut unsure = None;
+        let open = owners.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
+        let mut search = NodeSearch::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
+        let mut ambiguous = None;
         while let Some((address, channel)) = search.next(&self.credentials).await {
             let status = match tokio::time::timeout(waited, ask(address, channel.clone())).await {
                 Ok(Ok(response)) => {
-                    self.kept.set(address, channel);
+                    self.cached.set(address, channel);
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => Some(status),
                 Err(_) => None,
             };
-            self.kept.clear();
+            self.cached.clear();
             if let Some(status) = &status {
-                if let Some(attempt) = elsewhere(address, status) {
+                if let Some(attempt) = failover_attempt(address, status) {
                     search.tries.push(attempt);
                     continue;
                 }
                 if !is_connection_lost(status) {
-                    self.kept.set(address, channel);
+                    self.cached.set(address, channel);
                     let refused = Error::from(status.clone());
                     // An earlier attempt may have applied the change, even if this node rejected it. Then report the
                     // earlier error.
-                    return Err(unsure.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
+                    return Err(ambiguous.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
                 }
             }
             let address = address.to_owned();
             let (reason, error) = match status {
                 Some(status) => {
-                    let reason = innermost(&status);
+                    let reason = root_cause(&status);
                     (reason.clone(), Error::Lost { address: address.clone(), reason, change })
                 }
                 None => {
-                    let reason = format!("{SILENCE} {} ms", waited.as_millis());
+                    let reason = format!("{TIMEOUT_PREFIX} {} ms", waited.as_millis());
                     (reason, Error::Silent { address: address.clone(), waited, change })
                 }
             };
             match retry {
                 Retry::Read => {}
                 Retry::Write => return Err(error),
-                Retry::Once => unsure = Some(error),
+                Retry::Once => ambiguous = Some(error),
             }
             search.tries.push(Attempt { address, reason, detail: None });
         }
-        Err(unsure.unwrap_or_else(|| no_node(search.tries)))
+        Err(ambiguous.unwrap_or_else(|| no_node(search.tries)))
     }
 }
 
 /// Returns the failed attempt if `status` proves that the node did nothing, so that failover is safe.
-fn elsewhere(address: &str, status: &Status) -> Option<Attempt> {
+fn failover_attempt(address: &str, status: &Status) -> Option<Attempt> {
     let address = address.to_owned();
     let detail = detail_of(status);
-    if is_elsewhere(&detail) {
+    if allows_failover(&detail) {
         return Some(Attempt { address, reason: detail.message.clone(), detail: Some(Box::new(detail)) });
     }
     if is_another_port(status) {
         return Some(Attempt { address, reason: another_port(status), detail: None });
     }
-    is_unsent(status).then(|| Attempt { address, reason: innermost(status), detail: None })
+    is_unsent(status).then(|| Attempt { address, reason: root_cause(status), detail: None })
 }
 
 /// The error when no node served a request. If a node reported `NO_LEADER`, that is returned, as the likely cause is a
@@ -306,7 +308,7 @@ fn another_port(status: &Status) -> String {
     match status.message() {
         "" => "this port does not serve clients; it may be the peer port of a node, or the node runs an older release"
             .to_owned(),
-        said => said.to_owned(),
+        message => message.to_owned(),
     }
 }
 
@@ -349,7 +351,7 @@ mod tests {
             let answer = answers.borrow_mut().next().expect("no more nodes are asked than there are answers");
             async move { answer.map(Response::new) }
         };
-        Client::new(&addresses)?.ask(retry, (Change::Data, None), &[], ask).await
+        Client::new(&addresses)?.dispatch(retry, (Change::Data, None), &[], ask).await
     }
 
     fn no_leader() -> Status {
@@ -372,8 +374,8 @@ mod tests {
             {
                 let detail = ErrorDetail { reason: reason.trim_end_matches('`').into(), ..ErrorDetail::default() };
                 // A rate-limited client must slow down, and not try every node.
-                let goes_on = matches!(retry, "yes" | "other node") && detail.reason != "RATE_LIMITED";
-                assert_eq!(is_elsewhere(&detail), goes_on, "{line}");
+                let fails_over = matches!(retry, "yes" | "other node") && detail.reason != "RATE_LIMITED";
+                assert_eq!(allows_failover(&detail), fails_over, "{line}");
                 let error = Error::Refused(Box::new(detail));
                 assert_eq!(error.is_transient(), matches!(retry, "yes" | "other node" | "same id"), "{line}");
                 let may_be_stored = matches!(retry, "same id" | "look first") || error.reason() == "TOO_MANY_SIBLINGS";
@@ -427,7 +429,7 @@ mod tests {
                 let answer = answer.clone().map(Response::new);
                 async move { answer }
             };
-            let answer = client.clone().ask(Retry::Write, (Change::Data, None), &[], ask).await;
+            let answer = client.clone().dispatch(Retry::Write, (Change::Data, None), &[], ask).await;
             (answer.is_ok(), accepted.load(Ordering::Relaxed))
         };
         assert_eq!(accepted.load(Ordering::Relaxed), 0);

@@ -61,7 +61,7 @@ pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Re
 /// Returns the reason as text. The node has received no request other than the health check.
 pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel, String> {
     let answered = async {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| innermost(&error))?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
         let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         let target = (address.to_owned(), credentials.clone());
         let connector = tower::service_fn(move |_| {
@@ -71,7 +71,7 @@ pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel
         let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(connector);
         let channel = Channel::new(channel, credentials.bearer.clone());
         match HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await {
-            Err(status) if is_connection_lost(&status) => Err(innermost(&status)),
+            Err(status) if is_connection_lost(&status) => Err(root_cause(&status)),
             // Any response proves that the node is alive. A node that is not ready reports the reason on the real
             // request.
             Ok(_) | Err(_) => Ok(channel),
@@ -91,7 +91,7 @@ pub fn kv_client(channel: Channel) -> KvClient<Channel> {
 
 /// The connection to the node that answered last.
 #[derive(Debug, Default)]
-pub(crate) struct Kept(Mutex<Option<Connection>>);
+pub(crate) struct CachedConnection(Mutex<Option<Connection>>);
 
 #[derive(Debug)]
 struct Connection {
@@ -100,15 +100,15 @@ struct Connection {
     used: Instant,
 }
 
-impl Kept {
+impl CachedConnection {
     fn lock(&self) -> MutexGuard<'_, Option<Connection>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The address and the connection, unless it was idle for too long.
     pub(crate) fn get(&self) -> Option<(String, Channel)> {
-        let kept = self.lock();
-        let fresh = kept.as_ref().filter(|kept| kept.used.elapsed() < IDLE_MAX)?;
+        let cached = self.lock();
+        let fresh = cached.as_ref().filter(|cached| cached.used.elapsed() < IDLE_MAX)?;
         Some((fresh.address.clone(), fresh.channel.clone()))
     }
 
@@ -123,14 +123,14 @@ impl Kept {
 
 /// Iterates over the reachable nodes for one request. Open connections come first, then the other addresses in order.
 #[derive(Debug)]
-pub(crate) struct Search<'a> {
+pub(crate) struct NodeSearch<'a> {
     open: VecDeque<(&'a str, Channel)>,
     untried: VecDeque<&'a str>,
     /// The failed attempts so far.
     pub(crate) tries: Vec<Attempt>,
 }
 
-impl<'a> Search<'a> {
+impl<'a> NodeSearch<'a> {
     pub(crate) fn new<'b>(addresses: &'a [String], open: impl Iterator<Item = (&'b str, &'b Channel)>) -> Self {
         let mut untried: VecDeque<_> = addresses.iter().map(String::as_str).collect();
         let open = open.filter_map(|(address, channel)| {
@@ -191,7 +191,7 @@ pub(crate) fn is_unsent(status: &Status) -> bool {
 }
 
 /// The message of the root cause of `error`, which is the most specific one.
-pub(crate) fn innermost(error: &dyn Error) -> String {
+pub(crate) fn root_cause(error: &dyn Error) -> String {
     let mut at = error;
     while let Some(source) = at.source() {
         at = source;

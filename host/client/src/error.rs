@@ -8,7 +8,7 @@ use tonic::{Code, Status};
 /// The error reason of a node that is cut off from the majority. Other nodes may still have a leader.
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
 /// Prefix of [`Attempt::reason`] if the request was sent and timed out.
-pub(crate) const SILENCE: &str = "no answer within";
+pub(crate) const TIMEOUT_PREFIX: &str = "no answer within";
 
 /// A failed attempt to send a request to one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Attempt {
     /// Whether a node runs at the address: it rejected the request, or accepted it and did not answer in time.
     #[must_use]
     pub fn has_found_node(&self) -> bool {
-        self.detail.is_some() || self.reason.starts_with(SILENCE)
+        self.detail.is_some() || self.reason.starts_with(TIMEOUT_PREFIX)
     }
 }
 
@@ -83,7 +83,7 @@ impl Error {
         match self {
             Self::Address(_) => false,
             Self::Unreachable(_) | Self::Lost { .. } | Self::Silent { .. } => true,
-            Self::Refused(detail) => is_elsewhere(detail) || is_unfinished(detail) || self.is_rate_limited(),
+            Self::Refused(detail) => allows_failover(detail) || is_unfinished(detail) || self.is_rate_limited(),
         }
     }
 
@@ -173,7 +173,7 @@ pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
 }
 
 /// Whether the error guarantees that the node did nothing, so the client may try another node.
-pub(crate) fn is_elsewhere(detail: &ErrorDetail) -> bool {
+pub(crate) fn allows_failover(detail: &ErrorDetail) -> bool {
     let reason = detail.reason.as_str();
     matches!(reason, "FORMING" | "NOT_ADMITTED" | "NO_OWNER" | "CLOCK_OFF" | "BUSY" | "OWNER_REFUSED" | NO_LEADER)
 }

@@ -133,7 +133,7 @@ impl Client {
             let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
             send(operation, pipeline, channel)
         };
-        let answer = self.ask(retry, (Change::Data, deadline), &owners, attempt).await?;
+        let answer = self.dispatch(retry, (Change::Data, deadline), &owners, attempt).await?;
         if let Some(token) = &mut session
             && let Answer::Written(WriteResponse { session, .. })
             | Answer::Found(GetResponse { session, .. })

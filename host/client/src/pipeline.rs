@@ -1,7 +1,7 @@
 //! Pipelines requests to a node over one shared `Kv.Session` stream. That costs the node several times less than unary
 //! calls.
 
-use crate::connect::{innermost, kv_client};
+use crate::connect::{kv_client, root_cause};
 use crate::credentials::Channel;
 use futures_util::StreamExt as _;
 use mks_proto::v1::session_operation::Operation;
@@ -48,12 +48,12 @@ impl Pipeline {
 
 /// The callers whose operations are in flight. On drop, each gets an error, because a closed channel would mean "not
 /// sent".
-struct Sent {
+struct InFlight {
     callers: HashMap<u64, Caller>,
     ended: String,
 }
 
-impl Drop for Sent {
+impl Drop for InFlight {
     fn drop(&mut self) {
         for (_, caller) in self.callers.drain() {
             drop(caller.send(Err(Status::unavailable(&self.ended))));
@@ -66,7 +66,7 @@ async fn run(
     outbox: mpsc::UnboundedSender<SessionOperation>,
     mut responses: Streaming<SessionResponse>,
 ) {
-    let mut sent = Sent { callers: HashMap::new(), ended: "the stream has ended".to_owned() };
+    let mut sent = InFlight { callers: HashMap::new(), ended: "the stream has ended".to_owned() };
     for id in 0.. {
         tokio::select! {
             biased;
@@ -80,7 +80,7 @@ async fn run(
                 }
                 Ok(None) => return,
                 Err(status) => {
-                    sent.ended = innermost(&status);
+                    sent.ended = root_cause(&status);
                     return;
                 }
             },

@@ -1,7 +1,7 @@
 //! Paged ranges, scans and watches. Each response has a continuation token, so another node can resume after a failure.
 
 use crate::client::{Client, Retry};
-use crate::connect::{innermost, kv_client};
+use crate::connect::{kv_client, root_cause};
 use crate::credentials::Channel;
 use crate::error::{Attempt, Change, Error, is_unfinished};
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use tonic::{Response, Status, Streaming};
 
 /// How long the client tries to reopen a broken stream, and the pause between two attempts.
-const PATIENCE: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(200);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Client {
     /// Reads all pages of a range. The `limit` of the request is that of one page.
@@ -147,12 +147,12 @@ impl<T> Resuming<T> {
             let Err(error) = &received else { return received };
             self.open = None;
             let failing = failing_since.get_or_insert_with(Instant::now).elapsed();
-            let has_time = failing < self.deadline.unwrap_or(PATIENCE) && !self.has_missed_deadline(error);
+            let has_time = failing < self.deadline.unwrap_or(RESUME_TIMEOUT) && !self.has_missed_deadline(error);
             let waits = error.is_rate_limited() || self.has_begun && has_time && error.is_transient();
             if !waits {
                 return received;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -167,24 +167,24 @@ impl<T> Resuming<T> {
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
     {
         let missed_quorum = OnceLock::new();
-        let (asks_next, missed) = (self.deadline.is_none(), &missed_quorum);
+        let (fails_over, missed) = (self.deadline.is_none(), &missed_quorum);
         let attempt = |address: &str, channel| {
-            let (opening, address) = (call(kv_client(channel)), address.to_owned());
+            let (response, address) = (call(kv_client(channel)), address.to_owned());
             async move {
-                let mut stream = opening.await?.into_inner();
+                let mut stream = response.await?.into_inner();
                 match receive(&mut stream).await {
                     Ok(first) => Ok(Response::new((first, (stream, address)))),
-                    Err(status) if asks_next && is_quorum_missed(&status.clone().into()) => {
+                    Err(status) if fails_over && is_quorum_missed(&status.clone().into()) => {
                         Err(Status::unavailable(missed.get_or_init(|| status).message()))
                     }
                     Err(status) if mks_proto::detail_of(&status).is_none() => {
-                        Err(Status::unavailable(innermost(&status)))
+                        Err(Status::unavailable(root_cause(&status)))
                     }
                     Err(status) => Err(status),
                 }
             }
         };
-        let asked = self.client.ask(Retry::Read, (Change::Data, None), &[], attempt).await;
+        let asked = self.client.dispatch(Retry::Read, (Change::Data, None), &[], attempt).await;
         let (first, open) = match (asked, missed_quorum.into_inner()) {
             (Err(Error::Unreachable(_)), Some(status)) => return Err(status.into()),
             (asked, _) => asked?,
@@ -207,5 +207,5 @@ fn broken(address: &str, status: Status) -> Error {
     if mks_proto::detail_of(&status).is_some() {
         return status.into();
     }
-    Error::Unreachable(vec![Attempt { address: address.to_owned(), reason: innermost(&status), detail: None }])
+    Error::Unreachable(vec![Attempt { address: address.to_owned(), reason: root_cause(&status), detail: None }])
 }

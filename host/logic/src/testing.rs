@@ -1,10 +1,10 @@
 //! Test doubles for the traits in [`crate::port`], and builders for common test data.
 
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{Addresses, Keyspace, Member, Standing, State};
+use crate::cluster::{Addresses, Keyspace, Member, MemberState, State};
 use crate::index::digest::{DigestTable, HoldsDigests, recompute};
-use crate::index::dots::Mints;
-use crate::index::metadata::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use crate::index::dots::DotAllocator;
+use crate::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::record::Record;
@@ -16,7 +16,7 @@ use crate::port::{
 };
 use crate::protocol::event::Input;
 use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
-use crate::replica::{Outlines, Ports};
+use crate::replica::{MetaCache, Ports};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -41,56 +41,56 @@ pub(crate) const UNIONS: KeyspaceId = KeyspaceId(6);
 /// A keyspace whose values are sets of words, united on write. A delete always wins.
 pub(crate) const WORDS: KeyspaceId = KeyspaceId(7);
 
-pub(crate) const LWW_CODE: ResolverHash = ResolverHash([1; 32]);
-pub(crate) const FIRST_CODE: ResolverHash = ResolverHash([2; 32]);
-const CARTS_CODE: ResolverHash = ResolverHash([3; 32]);
-pub(crate) const TALLY_CODE: ResolverHash = ResolverHash([4; 32]);
-pub(crate) const UNION_CODE: ResolverHash = ResolverHash([5; 32]);
-pub(crate) const WORDS_CODE: ResolverHash = ResolverHash([6; 32]);
+pub(crate) const LWW_PLUGIN: ResolverHash = ResolverHash([1; 32]);
+pub(crate) const FIRST_PLUGIN: ResolverHash = ResolverHash([2; 32]);
+const CARTS_PLUGIN: ResolverHash = ResolverHash([3; 32]);
+pub(crate) const TALLY_PLUGIN: ResolverHash = ResolverHash([4; 32]);
+pub(crate) const UNION_PLUGIN: ResolverHash = ResolverHash([5; 32]);
+pub(crate) const WORDS_PLUGIN: ResolverHash = ResolverHash([6; 32]);
 
 /// An in-memory store that simulates power cuts and a full disk, and counts its batches, fsyncs and scanned keys.
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
-    platter: Mutex<Platter>,
+    state: Mutex<DiskState>,
     /// The in-memory digest table. A restart drops it, and the next use reloads it from the stored data.
     digests: Mutex<Option<DigestTable>>,
-    mints: Mints,
+    dots: DotAllocator,
     scanned: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Platter {
+struct DiskState {
     now: BTreeMap<(Table, Bytes), Bytes>,
     synced: BTreeMap<(Table, Bytes), Bytes>,
     broken: Option<StoreError>,
     takes_no_new_keys: bool,
     stats: StoreStats,
     /// The metadata cache, with few slots so that keys evict each other. A restart drops it.
-    outlines: Option<OutlineTable>,
+    meta_cache: Option<MetaTable>,
 }
 
 fn fingerprint(key: &[u8]) -> Fingerprint {
     Fingerprint::of(&[0; 16], key)
 }
 
-impl Outlines for Disk {
-    fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.platter().outlines.as_ref()?.get(fingerprint(key))
+impl MetaCache for Disk {
+    fn get(&self, key: &[u8]) -> Option<RecordMeta> {
+        self.state().meta_cache.as_ref()?.get(fingerprint(key))
     }
 
-    fn put(&self, key: &[u8], outline: Outline) {
-        let mut platter = self.platter();
-        platter.outlines.get_or_insert_with(|| OutlineTable::new(4 * OUTLINE_BYTES)).put(fingerprint(key), outline);
+    fn put(&self, key: &[u8], meta: RecordMeta) {
+        let mut state = self.state();
+        state.meta_cache.get_or_insert_with(|| MetaTable::new(4 * META_BYTES)).put(fingerprint(key), meta);
     }
 
     fn forget(&self, key: &[u8]) {
-        if let Some(table) = &mut self.platter().outlines {
+        if let Some(table) = &mut self.state().meta_cache {
             table.forget(fingerprint(key));
         }
     }
 
     fn clear(&self) {
-        self.platter().outlines = None;
+        self.state().meta_cache = None;
     }
 }
 
@@ -116,17 +116,17 @@ impl Disk {
         recompute(self, COPIES.into()).unwrap()
     }
 
-    fn platter(&self) -> MutexGuard<'_, Platter> {
-        self.platter.lock().unwrap()
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().unwrap()
     }
 
     /// The ports of an owner that uses this disk as its store and caches.
     pub(crate) fn ports<'a>(&'a self, resolve: &'a dyn Resolve) -> Ports<'a> {
         Ports {
             store: self,
-            outlines: self,
+            meta_cache: self,
             digests: self,
-            mints: &self.mints,
+            dots: &self.dots,
             resolve,
             types: &Tallies,
             partition_bits: PARTITION_BITS,
@@ -135,26 +135,26 @@ impl Disk {
 
     /// Makes every batch fail with `error`. `None` clears the fault.
     pub(crate) fn fail(&self, error: Option<StoreError>) {
-        self.platter().broken = error;
+        self.state().broken = error;
     }
 
     /// Simulates a nearly full disk: a batch fails if it adds a record or a hint under a new key.
     pub(crate) fn take_no_new_keys(&self) {
-        self.platter().takes_no_new_keys = true;
+        self.state().takes_no_new_keys = true;
     }
 
     /// Simulates a restart of the process, which drops the metadata cache and the digest table.
     pub(crate) fn restart(&self) {
-        self.platter().outlines = None;
+        self.state().meta_cache = None;
         *self.digests.lock().unwrap() = None;
     }
 
     /// Simulates a power cut, which loses all writes that were not synced.
     pub(crate) fn lose_power(&self) {
-        let mut platter = self.platter();
-        platter.now = platter.synced.clone();
-        platter.outlines = None;
-        drop(platter);
+        let mut state = self.state();
+        state.now = state.synced.clone();
+        state.meta_cache = None;
+        drop(state);
         *self.digests.lock().unwrap() = None;
     }
 
@@ -165,12 +165,12 @@ impl Disk {
 
     /// The stored record of `key`, even if the disk is set to fail.
     pub(crate) fn record(&self, key: &Key) -> Record {
-        self.decode(&self.platter().now, key)
+        self.decode(&self.state().now, key)
     }
 
     /// The record of `key` that would survive a power cut.
     pub(crate) fn synced_record(&self, key: &Key) -> Record {
-        self.decode(&self.platter().synced, key)
+        self.decode(&self.state().synced, key)
     }
 
     fn decode(&self, from: &BTreeMap<(Table, Bytes), Bytes>, key: &Key) -> Record {
@@ -180,23 +180,23 @@ impl Disk {
 
     /// The ids and the encoded values of the stored hints.
     pub(crate) fn hints(&self) -> Vec<(HintId, Bytes)> {
-        let platter = self.platter();
-        let hints = platter.now.iter().filter(|((table, _), _)| *table == Table::Hints);
+        let state = self.state();
+        let hints = state.now.iter().filter(|((table, _), _)| *table == Table::Hints);
         hints.map(|((_, key), value)| (HintId::from_engine_key(key).unwrap(), value.clone())).collect()
     }
 
     /// Corrupts the stored record of `key`, and clears the metadata cache.
     pub(crate) fn damage(&self, key: &Key) {
         let at = (Table::Records, key.engine_key(PARTITION_BITS).into());
-        let mut platter = self.platter();
-        platter.now.insert(at, Bytes::from_static(b"\x01garbage"));
-        platter.outlines = None;
+        let mut state = self.state();
+        state.now.insert(at, Bytes::from_static(b"\x01garbage"));
+        state.meta_cache = None;
     }
 }
 
 impl Read for Disk {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.platter().now.get(&(table, Bytes::copy_from_slice(key))).cloned())
+        Ok(self.state().now.get(&(table, Bytes::copy_from_slice(key))).cloned())
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
@@ -206,7 +206,7 @@ impl Read for Disk {
             (*t == table && within(key)).then(|| (key.clone(), value.clone()))
         };
         // Collect first and release the lock, because the visitor may read from the disk.
-        let found: Vec<_> = self.platter().now.range(from..).map_while(of).collect();
+        let found: Vec<_> = self.state().now.range(from..).map_while(of).collect();
         for (key, value) in found {
             self.scanned.fetch_add(1, Relaxed);
             if visit(&key, &value).is_break() {
@@ -219,51 +219,51 @@ impl Read for Disk {
 
 impl Store for Disk {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        let mut platter = self.platter();
-        if let Some(error) = &platter.broken {
+        let mut state = self.state();
+        if let Some(error) = &state.broken {
             return Err(error.clone());
         }
         let is_new = |change: &Change| match change {
             Change::Put { table: table @ (Table::Records | Table::Hints), key, .. } => {
-                !platter.now.contains_key(&(*table, key.clone()))
+                !state.now.contains_key(&(*table, key.clone()))
             }
             _ => false,
         };
-        if platter.takes_no_new_keys && batch.iter().any(is_new) {
+        if state.takes_no_new_keys && batch.iter().any(is_new) {
             return Err(StoreError::Full("no space for another key".into()));
         }
-        platter.stats.batches += 1;
+        state.stats.batches += 1;
         for change in batch {
             match change {
-                Change::Put { table, key, value } => drop(platter.now.insert((table, key), value)),
-                Change::Delete { table, key } => drop(platter.now.remove(&(table, key))),
+                Change::Put { table, key, value } => drop(state.now.insert((table, key), value)),
+                Change::Delete { table, key } => drop(state.now.remove(&(table, key))),
                 Change::DeleteRange { table, start, end } => {
-                    platter.now.retain(|(t, key), _| *t != table || *key < start || *key >= end);
+                    state.now.retain(|(t, key), _| *t != table || *key < start || *key >= end);
                 }
             }
         }
         if durability == Durability::Sync {
-            platter.stats.fsyncs += 1;
-            platter.synced = platter.now.clone();
+            state.stats.fsyncs += 1;
+            state.synced = state.now.clone();
         }
         Ok(())
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        let now = self.platter().now.clone();
-        Box::new(Self { platter: Mutex::new(Platter { now, ..Platter::default() }), ..Self::default() })
+        let now = self.state().now.clone();
+        Box::new(Self { state: Mutex::new(DiskState { now, ..DiskState::default() }), ..Self::default() })
     }
 
     fn stats(&self) -> StoreStats {
-        let platter = self.platter();
-        let is_full = matches!(platter.broken, Some(StoreError::Full(_)));
-        StoreStats { free: if is_full { FreeSpace::Low } else { FreeSpace::Enough }, ..platter.stats.clone() }
+        let state = self.state();
+        let is_full = matches!(state.broken, Some(StoreError::Full(_)));
+        StoreStats { free: if is_full { FreeSpace::Low } else { FreeSpace::Enough }, ..state.stats.clone() }
     }
 }
 
 /// A native test double for the resolver plugins. Each variant selects a behaviour.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Rules {
+pub(crate) enum FakeResolver {
     /// Resolves conflicts by the rule of the keyspace.
     Work,
     /// Every call fails.
@@ -273,50 +273,50 @@ pub(crate) enum Rules {
     /// Returns one verdict too few, or a merge that keeps no version.
     Short,
     /// This node has no plugins.
-    Lack,
+    Missing,
     /// This node has no memory for a plugin instance.
-    NoRoom,
+    NoSpace,
 }
 
-impl Resolve for Rules {
-    fn settle(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        let settle = |i: usize| {
+impl Resolve for FakeResolver {
+    fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        let resolve_one = |i: usize| {
             let rows = conflicts.rows(i);
-            let stamp = |row: &usize| {
+            let timestamp = |row: &usize| {
                 (conflicts.written[*row], conflicts.marks[*row], conflicts.nodes[*row], conflicts.digests[*row])
             };
             let kept = match resolver {
-                LWW_CODE => rows.clone().max_by_key(stamp),
-                FIRST_CODE => rows.clone().min_by_key(stamp),
-                CARTS_CODE => return Ok(Verdict::KeepAll),
+                LWW_PLUGIN => rows.clone().max_by_key(timestamp),
+                FIRST_PLUGIN => rows.clone().min_by_key(timestamp),
+                CARTS_PLUGIN => return Ok(Verdict::KeepAll),
                 _ => None,
             };
             kept.map(|row| Verdict::Keep((row - rows.start) as u32)).ok_or(ResolveError::Unknown(resolver))
         };
         match self {
-            Self::Work => (0..conflicts.len()).map(settle).collect(),
+            Self::Work => (0..conflicts.len()).map(resolve_one).collect(),
             Self::Fail => Err(ResolveError::Failed("it was told to".into())),
             Self::Nonsense => Ok((0..conflicts.len()).map(|i| Verdict::Keep(conflicts.rows(i).len() as u32)).collect()),
             Self::Short => Ok((1..conflicts.len()).map(|_| Verdict::Keep(0)).collect()),
-            Self::Lack => Err(ResolveError::Unknown(resolver)),
-            Self::NoRoom => Err(ResolveError::NoRoom("it was told to".into())),
+            Self::Missing => Err(ResolveError::Unknown(resolver)),
+            Self::NoSpace => Err(ResolveError::NoSpace("it was told to".into())),
         }
     }
 
     fn has(&self, _resolver: ResolverHash) -> bool {
-        !matches!(self, Self::Lack)
+        !matches!(self, Self::Missing)
     }
 
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
-        assert!(siblings.versions.len() == 1 && [UNION_CODE, WORDS_CODE].contains(&resolver));
+        assert!(siblings.versions.len() == 1 && [UNION_PLUGIN, WORDS_PLUGIN].contains(&resolver));
         match self {
-            Self::Work if resolver == WORDS_CODE => Ok(words(siblings)),
+            Self::Work if resolver == WORDS_PLUGIN => Ok(words(siblings)),
             Self::Work => Ok(Merged::Value(siblings.values.concat().into())),
             Self::Fail => Err(ResolveError::Failed("it was told to".into())),
             Self::Nonsense => Ok(Merged::Kept(vec![siblings.values.len() as u32])),
             Self::Short => Ok(Merged::Kept(Vec::new())),
-            Self::Lack => Err(ResolveError::Unknown(resolver)),
-            Self::NoRoom => Err(ResolveError::NoRoom("it was told to".into())),
+            Self::Missing => Err(ResolveError::Unknown(resolver)),
+            Self::NoSpace => Err(ResolveError::NoSpace("it was told to".into())),
         }
     }
 }
@@ -356,7 +356,7 @@ impl DataTypes for Tallies {
         states: &[Bytes],
         operation: &Bytes,
     ) -> Result<NewState, TypeError> {
-        assert_eq!(data_type, TALLY_CODE);
+        assert_eq!(data_type, TALLY_PLUGIN);
         let mut lines = Self::lines(states)?;
         let text = String::from_utf8_lossy(operation);
         match &*text {
@@ -398,19 +398,19 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
 /// A job for a client's write to the last-write-wins keyspace, with `Sync` durability.
 pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
-    let policy = Policy { resolver: LWW_CODE, causal: false, role: Role::Resolver };
-    let (key, past, durability) = (key.clone(), Context::default(), Durability::Sync);
+    let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver };
+    let (key, superseded, durability) = (key.clone(), Context::default(), Durability::Sync);
     WriteJob {
         job,
         key,
         version,
-        past,
-        mint: None,
+        superseded,
+        allocate_dot: None,
         fresh: true,
         durability,
         policy,
         replaces: false,
-        beside: Vec::new(),
+        required_dots: Vec::new(),
         apply: None,
         receipt: None,
     }
@@ -422,12 +422,12 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
 pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
     let member = |i: u64| Member {
         directory: u128::from(i),
-        opening: u128::from(i),
+        boot_id: u128::from(i),
         incarnation: Incarnation(i),
         addresses: Addresses::default(),
         zone: String::new(),
         weight: 100,
-        standing: Standing::Up,
+        state: MemberState::Up,
     };
     let keyspace = |name: &str, resolver_hash, causal| Keyspace {
         name: name.into(),
@@ -441,9 +441,9 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
         causal,
         quarantined: false,
         role: match resolver_hash {
-            TALLY_CODE => Role::DataType,
-            UNION_CODE => Role::Merger,
-            WORDS_CODE => Role::Settler,
+            TALLY_PLUGIN => Role::DataType,
+            UNION_PLUGIN => Role::ReadMerger,
+            WORDS_PLUGIN => Role::WriteMerger,
             _ => Role::Resolver,
         },
     };
@@ -456,12 +456,12 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
         members: (1..=nodes).map(|i| (NodeId(i), member(i))).collect(),
         ring: Some(Ring::solve(PARTITION_BITS, n, &candidates, None).unwrap()),
         keyspaces: [
-            (LWW, keyspace("lww", LWW_CODE, false)),
-            (FIRST, keyspace("first", FIRST_CODE, false)),
-            (CARTS, keyspace("carts", CARTS_CODE, true)),
-            (TALLIES, keyspace("tally", TALLY_CODE, true)),
-            (UNIONS, keyspace("unions", UNION_CODE, true)),
-            (WORDS, keyspace("words", WORDS_CODE, false)),
+            (LWW, keyspace("lww", LWW_PLUGIN, false)),
+            (FIRST, keyspace("first", FIRST_PLUGIN, false)),
+            (CARTS, keyspace("carts", CARTS_PLUGIN, true)),
+            (TALLIES, keyspace("tally", TALLY_PLUGIN, true)),
+            (UNIONS, keyspace("unions", UNION_PLUGIN, true)),
+            (WORDS, keyspace("words", WORDS_PLUGIN, false)),
         ]
         .into(),
         keyspace_next: 8,
@@ -476,7 +476,7 @@ pub(crate) fn owners(state: &State, key: &Key) -> Vec<NodeId> {
 }
 
 /// A member that does not own `key` in `state`.
-pub(crate) fn stranger(state: &State, key: &Key) -> NodeId {
+pub(crate) fn non_owner(state: &State, key: &Key) -> NodeId {
     let owners = owners(state, key);
     *state.members.keys().find(|id| !owners.contains(id)).unwrap()
 }

@@ -71,7 +71,7 @@ fn pack<A: ValueAdapter>(c: &mut Criterion, sandbox: &Sandbox, name: &'static st
 }
 
 /// Measures the cost of crossing the sandbox boundary, with an adapter that leaves the values uncompressed.
-fn cross(c: &mut Criterion, sandbox: &Sandbox) {
+fn boundary(c: &mut Criterion, sandbox: &Sandbox) {
     let options = vec![("from".into(), "1 MiB".into())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };
     let opened = sandbox.adapter(&AdapterSource::Builtin("compress"), &config).expect("it starts");
@@ -91,7 +91,7 @@ fn adapters(c: &mut Criterion) {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
-    cross(c, &sandbox);
+    boundary(c, &sandbox);
     pack::<Compress>(c, &sandbox, "compress", &[]);
     pack::<Encrypt>(c, &sandbox, "encrypt", &[("key", &SECRET)]);
 }

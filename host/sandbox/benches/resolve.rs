@@ -31,17 +31,17 @@ fn conflicts(count: u64) -> Columns {
 
 /// A native implementation of last write wins, as the baseline.
 fn native(conflicts: &Columns) -> Vec<Verdict> {
-    let settle = |i: usize| {
+    let resolve = |i: usize| {
         let rows = conflicts.rows(i);
         let key =
             |&row: &usize| (conflicts.written[row], conflicts.marks[row], conflicts.nodes[row], conflicts.digests[row]);
         let start = rows.start;
         rows.max_by_key(key).map_or(Verdict::KeepAll, |row| Verdict::Keep((row - start) as u32))
     };
-    (0..conflicts.len()).map(settle).collect()
+    (0..conflicts.len()).map(resolve).collect()
 }
 
-fn settle(c: &mut Criterion) {
+fn builtin(c: &mut Criterion) {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
@@ -49,10 +49,10 @@ fn settle(c: &mut Criterion) {
     let mut group = c.benchmark_group("lww");
     for count in [1, 8, 64, 256] {
         let conflicts = conflicts(count);
-        assert_eq!(sandbox.settle(lww, &conflicts), Ok(native(&conflicts)), "both must decide the same");
+        assert_eq!(sandbox.resolve(lww, &conflicts), Ok(native(&conflicts)), "both must decide the same");
         group.throughput(Throughput::Elements(count));
         group.bench_with_input(BenchmarkId::new("wasm", count), &conflicts, |b, conflicts| {
-            b.iter(|| sandbox.settle(lww, black_box(conflicts)));
+            b.iter(|| sandbox.resolve(lww, black_box(conflicts)));
         });
         group.bench_with_input(BenchmarkId::new("native", count), &conflicts, |b, conflicts| {
             b.iter(|| native(black_box(conflicts)));
@@ -72,7 +72,7 @@ fn uploaded(c: &mut Criterion) {
         let conflicts = conflicts(count);
         group.throughput(Throughput::Elements(count));
         group.bench_with_input(BenchmarkId::new("settle", count), &conflicts, |b, conflicts| {
-            b.iter(|| sandbox.settle(mine, black_box(conflicts)));
+            b.iter(|| sandbox.resolve(mine, black_box(conflicts)));
         });
     }
     group.throughput(Throughput::Bytes(component.len() as u64));
@@ -80,5 +80,5 @@ fn uploaded(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, settle, uploaded);
+criterion_group!(benches, builtin, uploaded);
 criterion_main!(benches);

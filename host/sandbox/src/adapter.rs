@@ -5,7 +5,7 @@
 
 use crate::bindings::storage_adapter::adapter as wit;
 use crate::builtin;
-use crate::engine::{Deadline, Guest, shorten};
+use crate::engine::{Deadline, HostState, shorten};
 use crate::error::SandboxError;
 use crate::loader::{Interface as ContractInterface, Loaded, Loader, check_info};
 use crate::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};
@@ -42,8 +42,8 @@ pub(crate) fn info(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Resul
     Ok(AdapterInfo { name: about.info.name, version: about.info.version })
 }
 
-fn linked(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<InstancePre<Guest>, SandboxError> {
-    let linked = adapters.loader.linker::<Guest>().instantiate_pre(&loaded.component);
+fn linked(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<InstancePre<HostState>, SandboxError> {
+    let linked = adapters.loader.linker::<HostState>().instantiate_pre(&loaded.component);
     linked.map_err(|error| adapters.loader.wrong_world(name, &loaded.component, INTERFACE, &error))
 }
 
@@ -51,8 +51,8 @@ fn linked(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<Instanc
 fn describe(
     Adapters { engine, loader, deadline, .. }: Adapters<'_>,
     name: &str,
-    linked: &InstancePre<Guest>,
-) -> Result<(Store<Guest>, wit::Guest, wit::Description), SandboxError> {
+    linked: &InstancePre<HostState>,
+) -> Result<(Store<HostState>, wit::Guest, wit::Description), SandboxError> {
     let indices = wit::GuestIndices::new(linked);
     let indices = indices.map_err(|error| loader.wrong_world(name, linked.component(), INTERFACE, &error))?;
     let failed =
@@ -60,12 +60,12 @@ fn describe(
     let mut store = engine.store(deadline);
     let instance = linked.instantiate(&mut store).map_err(failed)?;
     let adapter = indices.load(&mut store, &instance).map_err(failed)?;
-    let about = adapter.call_describe(&mut store).map_err(|error| ended(deadline, name, &store, &error))?;
+    let about = adapter.call_describe(&mut store).map_err(|error| call_error(deadline, name, &store, &error))?;
     check_info(name, &about.info.name, &about.info.version)?;
     Ok((store, adapter, about))
 }
 
-fn ended(deadline: Deadline, name: &str, store: &Store<Guest>, error: &wasmtime::Error) -> SandboxError {
+fn call_error(deadline: Deadline, name: &str, store: &Store<HostState>, error: &wasmtime::Error) -> SandboxError {
     SandboxError::Failed { component: name.to_owned(), reason: deadline.explain_call(store, error) }
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn open(
     let options: Vec<_> = config.options.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let asked = wit::Config { options: &options, memory_budget: config.memory_budget };
     let plan = adapter.call_open(&mut store, asked);
-    let plan = plan.map_err(|error| ended(adapters.deadline, &name, &store, &error))?;
+    let plan = plan.map_err(|error| call_error(adapters.deadline, &name, &store, &error))?;
     let plan = plan.map_err(|refusal| refused(&about, refusal))?;
     let info = AdapterInfo { name: about.info.name.clone(), version: about.info.version.clone() };
     let sees_keys = match plan.sees {
@@ -108,7 +108,7 @@ pub(crate) fn open(
     if values.is_some() && plan.engine.is_empty() {
         return Ok(OpenedAdapter { info, plan: None, values, engine: None });
     }
-    let plan = checked(about, plan, config.memory_budget, ContentHash(*loaded.hash.as_bytes()))?;
+    let plan = validate_plan(about, plan, config.memory_budget, ContentHash(*loaded.hash.as_bytes()))?;
     Ok(OpenedAdapter { info, plan: Some(plan), values, engine: None })
 }
 
@@ -150,7 +150,7 @@ fn refused(about: &wit::Description, refusal: wit::Refusal) -> SandboxError {
 }
 
 /// Validates a plan: adapters are untrusted, and the node must be able to apply the settings.
-fn checked(
+fn validate_plan(
     about: wit::Description,
     plan: wit::Plan,
     memory_budget: u64,

@@ -41,7 +41,7 @@ pub enum CacheState {
 pub(crate) struct Cache {
     native: PathBuf,
     record: PathBuf,
-    turn: PathBuf,
+    lock_path: PathBuf,
     tag: String,
     /// The expected contents of `native`. This mutex also serializes changes to the directory.
     known: Mutex<Tree>,
@@ -62,7 +62,7 @@ impl Cache {
         let cache = Self {
             native: directory.join("native"),
             record: directory.join("fingerprint"),
-            turn: directory.join("lock"),
+            lock_path: directory.join("lock"),
             tag,
             known: Mutex::default(),
         };
@@ -83,7 +83,7 @@ impl Cache {
             Ok(found) if found == recorded => Some(path),
             _ => {
                 tracing::warn!(file = %path.display(), "native code of a plugin is damaged; compiling again");
-                self.forget(&mut known, &name);
+                self.evict(&mut known, &name);
                 None
             }
         }
@@ -93,13 +93,13 @@ impl Cache {
     pub(crate) fn remove(&self, component: &blake3::Hash) {
         let (name, mut known) = (self.name(component), self.lock());
         if known.files.contains_key(&name) {
-            self.forget(&mut known, &name);
+            self.evict(&mut known, &name);
         }
     }
 
     /// Stores a component's native code. A failure is only logged, because it costs just a compilation at the next
     /// start.
-    pub(crate) fn keep(&self, component: &blake3::Hash, code: &[u8]) {
+    pub(crate) fn insert(&self, component: &blake3::Hash, code: &[u8]) {
         let mut known = self.lock();
         if known.files.len() >= FILES_MAX {
             tracing::warn!(
@@ -110,16 +110,16 @@ impl Cache {
         }
         let name = self.name(component);
         let path = self.native.join(&name);
-        let turn = self.take_turn();
-        let kept = turn.and_then(|_turn| {
-            write_whole(&path, code)?;
+        let dir_lock = self.lock_directory();
+        let kept = dir_lock.and_then(|_dir_lock| {
+            write_atomic(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
             // Record only the new file's hash. Copying all hashes would accept files that were corrupted in the
             // meantime.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
-            write_whole(&self.record, known.to_text().as_bytes())
+            write_atomic(&self.record, known.to_text().as_bytes())
         });
         if let Err(error) = kept {
             let what = "can't store the native code of a plugin; the next start compiles again";
@@ -132,21 +132,21 @@ impl Cache {
     }
 
     /// Takes the file lock, which keeps other processes from changing the directory until the returned file is dropped.
-    fn take_turn(&self) -> io::Result<File> {
-        let turn = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.turn)?;
-        turn.lock().map(|()| turn)
+    fn lock_directory(&self) -> io::Result<File> {
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.lock_path)?;
+        file.lock().map(|()| file)
     }
 
     fn lock(&self) -> MutexGuard<'_, Tree> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn forget(&self, known: &mut Tree, name: &str) {
+    fn evict(&self, known: &mut Tree, name: &str) {
         known.files.remove(name);
-        let gone = self.take_turn().and_then(|_turn| {
+        let gone = self.lock_directory().and_then(|_dir_lock| {
             fs::remove_file(self.native.join(name))?;
             known.root = Tree::of(&self.native)?.root;
-            write_whole(&self.record, known.to_text().as_bytes())
+            write_atomic(&self.record, known.to_text().as_bytes())
         });
         if let Err(error) = gone {
             tracing::warn!(name, %error, "native code of a plugin can't be removed; it is not used");
@@ -156,7 +156,7 @@ impl Cache {
     /// Deletes unrecorded and corrupt files, then the files with a different engine tag, and updates the fingerprint.
     fn check(&self) -> io::Result<CacheState> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.native)?;
-        let _turn = self.take_turn()?;
+        let _dir_lock = self.lock_directory()?;
         let text = match fs::read_to_string(&self.record) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Tree::of(Path::new(""))?.to_text(),
@@ -164,7 +164,7 @@ impl Cache {
             Err(error) => return Err(error),
         };
         let recorded = Tree::from_text(&text).unwrap_or_default();
-        let mut removed = remove_strangers(&self.native, &recorded)?;
+        let mut removed = remove_unrecorded(&self.native, &recorded)?;
         let found = Tree::of(&self.native)?;
         for (name, hash) in &found.files {
             if recorded.files.get(name) != Some(hash) {
@@ -183,7 +183,7 @@ impl Cache {
         // Write only if the fingerprint changed, and tolerate errors: a full disk must not prevent the node from
         // starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
-            && let Err(error) = write_whole(&self.record, record.as_bytes())
+            && let Err(error) = write_atomic(&self.record, record.as_bytes())
         {
             tracing::warn!(%error, "the record of the plugin cache can't be written; the next start compiles again");
         }
@@ -194,7 +194,7 @@ impl Cache {
 }
 
 /// Deletes unrecorded entries without reading them, because an entry could be a symlink to any path.
-fn remove_strangers(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
+fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {
         let entry = entry?;
@@ -214,16 +214,16 @@ fn remove_strangers(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
 }
 
 /// Writes a file atomically (temporary file, fsync, rename), so a power cut leaves no partial file. The mode is 0600.
-pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("tmp");
-    match fs::remove_file(&beside) {
+pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&beside, path)
+    fs::rename(&temporary, path)
 }
 
 impl Tree {
@@ -297,7 +297,7 @@ mod tests {
                 scope.spawn(move || {
                     for _ in 0..50 {
                         let cache = open(home, "e1").0;
-                        cache.keep(&component(n), b"code");
+                        cache.insert(&component(n), b"code");
                         cache.remove(&component(n));
                     }
                 });
@@ -311,8 +311,8 @@ mod tests {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, state) = open(home.path(), "e1");
         assert_eq!((state, cache.find(&component(1))), (CacheState::Intact, None));
-        cache.keep(&component(1), b"code one");
-        cache.keep(&component(2), b"code two");
+        cache.insert(&component(1), b"code one");
+        cache.insert(&component(2), b"code two");
         let (cache, state) = open(home.path(), "e1");
         assert_eq!(state, CacheState::Intact);
         let file = cache.find(&component(1)).expect("kept");
@@ -325,8 +325,8 @@ mod tests {
     fn opening_removes_a_corrupt_file_and_keeps_the_others() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
-        cache.keep(&component(2), b"code two");
+        cache.insert(&component(1), b"code one");
+        cache.insert(&component(2), b"code two");
         let file = cache.find(&component(1)).expect("kept");
         fs::write(&file, b"code 0ne").expect("writable");
         let (cache, state) = open(home.path(), "e1");
@@ -340,12 +340,12 @@ mod tests {
     fn a_file_corrupted_after_opening_is_a_cache_miss() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         let file = cache.find(&component(1)).expect("kept");
         fs::write(&file, b"code 0ne").expect("writable");
         assert_eq!(cache.find(&component(1)), None);
         assert!(!file.exists());
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         assert!(cache.find(&component(1)).is_some());
     }
 
@@ -353,8 +353,8 @@ mod tests {
     fn removing_an_entry_deletes_its_file_and_leaves_the_cache_intact() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
-        cache.keep(&component(2), b"code two");
+        cache.insert(&component(1), b"code one");
+        cache.insert(&component(2), b"code two");
         let file = cache.find(&component(1)).expect("kept");
         cache.remove(&component(1));
         cache.remove(&component(1));
@@ -366,7 +366,7 @@ mod tests {
     fn an_unknown_entry_does_not_affect_lookups() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         std::os::unix::fs::symlink("/nowhere", home.path().join("native/stranger")).expect("a link");
         assert!(cache.find(&component(1)).is_some());
     }
@@ -375,9 +375,9 @@ mod tests {
     fn an_insert_does_not_hide_the_corruption_of_another_file() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         fs::write(cache.find(&component(1)).expect("kept"), b"code 0ne").expect("writable");
-        cache.keep(&component(2), b"code two");
+        cache.insert(&component(2), b"code two");
         assert_eq!(cache.find(&component(1)), None);
         assert!(cache.find(&component(2)).is_some());
     }
@@ -386,7 +386,7 @@ mod tests {
     fn unknown_files_links_and_directories_are_removed_unread() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         let native = home.path().join("native");
         std::os::unix::fs::symlink("/", native.join("everything")).expect("a link");
         fs::create_dir_all(native.join("a/b")).expect("directories");
@@ -402,7 +402,7 @@ mod tests {
         for damage in [None, Some(&b"garbage"[..]), Some(b"\xff\xfe"), Some(b"")] {
             let home = tempfile::tempdir().expect("a directory");
             let (cache, _) = open(home.path(), "e1");
-            cache.keep(&component(1), b"code one");
+            cache.insert(&component(1), b"code one");
             let record = home.path().join("fingerprint");
             match damage {
                 None => fs::remove_file(record).expect("removable"),
@@ -417,7 +417,7 @@ mod tests {
     #[test]
     fn code_with_another_engine_tag_is_removed_and_is_not_corruption() {
         let home = tempfile::tempdir().expect("a directory");
-        open(home.path(), "e1").0.keep(&component(1), b"code one");
+        open(home.path(), "e1").0.insert(&component(1), b"code one");
         let (cache, state) = open(home.path(), "e2");
         assert_eq!((state, cache.find(&component(1))), (CacheState::Intact, None));
         assert_eq!(fs::read_dir(home.path().join("native")).expect("there").count(), 0);
@@ -427,7 +427,7 @@ mod tests {
     fn a_missing_file_is_detected() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
-        cache.keep(&component(1), b"code one");
+        cache.insert(&component(1), b"code one");
         fs::remove_file(cache.find(&component(1)).expect("kept")).expect("removable");
         assert_eq!(open(home.path(), "e1").1, removed(&[]));
     }

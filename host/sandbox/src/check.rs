@@ -55,7 +55,7 @@ pub fn data_type(data_type: &DataType, operations: &[Vec<u8>], options: &Options
 
 /// The measured latency of one kind of plugin call.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Figure {
+pub struct CallStat {
     /// A human-readable description of the call.
     pub call: &'static str,
     /// The median latency in nanoseconds. For a batch, this is the latency per item.
@@ -64,9 +64,9 @@ pub struct Figure {
 
 /// The measured latency and memory use of a plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Figures {
+pub struct PluginStats {
     /// The latency of each kind of call, including instantiation where a node would use a fresh instance.
-    pub calls: Vec<Figure>,
+    pub calls: Vec<CallStat>,
     /// Memory of one instance after a call, bytes.
     pub memory_bytes: usize,
 }
@@ -78,7 +78,7 @@ const BATCH: usize = 100;
 ///
 /// # Errors
 /// Fails if a plugin call fails.
-pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
+pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration) -> Result<PluginStats, String> {
     let text = |error: ResolveError| error.to_string();
     let mut random = mks_laws::Random::new(1);
     let mut instance = resolver.instantiate()?;
@@ -96,28 +96,31 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
     let conflict = [version(1)?, version(2)?];
     let conflicts: Vec<&[Version]> = vec![&conflict[..]; BATCH];
     let (one, many) = (columns(&conflicts[..1]), columns(&conflicts));
-    resolver.ask_in(&mut instance, &many).map_err(text)?;
+    resolver.by_metadata_in(&mut instance, &many).map_err(text)?;
     let mut calls = vec![
-        Figure { call: "one conflict by metadata", median_ns: median(each, || resolver.ask(&one).map_err(text))? },
-        Figure {
+        CallStat {
+            call: "one conflict by metadata",
+            median_ns: median(each, || resolver.by_metadata(&one).map_err(text))?,
+        },
+        CallStat {
             call: "each of 100 conflicts by metadata",
-            median_ns: median(each, || resolver.ask(&many).map_err(text))? / BATCH as u64,
+            median_ns: median(each, || resolver.by_metadata(&many).map_err(text))? / BATCH as u64,
         },
     ];
     if resolver.sees_values() {
         let values = contents(&conflict);
         resolver.by_value_in(&mut instance, &one, values.clone()).map_err(text)?;
         let median_ns = median(each, || resolver.by_value(&one, values.clone()).map_err(text))?;
-        calls.push(Figure { call: "one conflict by value", median_ns });
+        calls.push(CallStat { call: "one conflict by value", median_ns });
     }
-    Ok(Figures { calls, memory_bytes: instance.memory_bytes() })
+    Ok(PluginStats { calls, memory_bytes: instance.memory_bytes() })
 }
 
 /// Benchmarks a data type for about `each` per kind of call. Uses `operations` as samples if it is not empty.
 ///
 /// # Errors
 /// Fails if a plugin call fails, or the plugin rejects every operation.
-pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
+pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Duration) -> Result<PluginStats, String> {
     /// The number of operations that build the states for the benchmark.
     const OPS: u64 = 64;
     let text = |error: DataTypeError| error.to_string();
@@ -141,12 +144,12 @@ pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Dur
     let now = Hlc((OPS + 1) << 16);
     let update = || data_type.update(dot, now, Some(a), &last_op).map_err(text);
     let calls = vec![
-        Figure { call: "update", median_ns: median(each, update)? },
-        Figure { call: "merge of two states", median_ns: median(each, || data_type.merge(&[a, b]).map_err(text))? },
-        Figure { call: "query", median_ns: median(each, || data_type.query(a, b"").map_err(text))? },
-        Figure { call: "validate", median_ns: median(each, || data_type.validate(a).map_err(text))? },
+        CallStat { call: "update", median_ns: median(each, update)? },
+        CallStat { call: "merge of two states", median_ns: median(each, || data_type.merge(&[a, b]).map_err(text))? },
+        CallStat { call: "query", median_ns: median(each, || data_type.query(a, b"").map_err(text))? },
+        CallStat { call: "validate", median_ns: median(each, || data_type.validate(a).map_err(text))? },
     ];
-    Ok(Figures { calls, memory_bytes: instance.memory_bytes() })
+    Ok(PluginStats { calls, memory_bytes: instance.memory_bytes() })
 }
 
 /// The median time of a call, nanoseconds.
@@ -187,7 +190,7 @@ fn contents(conflict: &[Version]) -> Values {
 }
 
 /// Runs `call` in a fresh instance or in the warm instance `kept`, depending on `life`. A failure drops the instance.
-fn live<I, T, E>(
+fn with_instance<I, T, E>(
     life: Life,
     kept: &RefCell<Option<I>>,
     new: impl FnOnce() -> Result<I, E>,
@@ -216,13 +219,13 @@ impl<'a> TestedResolver<'a> {
         Self { resolver, values, warm: RefCell::default(), sampler: RefCell::default() }
     }
 
-    fn live<T>(
+    fn with_instance<T>(
         &self,
         life: Life,
         call: impl FnOnce(&mut resolver::Instance) -> Result<T, ResolveError>,
     ) -> Result<T, String> {
         let new = || self.resolver.instantiate().map_err(ResolveError::from);
-        live(life, &self.warm, new, call).map_err(|error| error.to_string())
+        with_instance(life, &self.warm, new, call).map_err(|error| error.to_string())
     }
 }
 
@@ -233,7 +236,7 @@ fn row(row: u32) -> usize {
 impl mks_laws::Resolver for TestedResolver<'_> {
     fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String> {
         let columns = columns(batch);
-        let answers = self.live(life, |instance| self.resolver.ask_in(instance, &columns))?;
+        let answers = self.with_instance(life, |instance| self.resolver.by_metadata_in(instance, &columns))?;
         let answer = |answer| match answer {
             Metadata::Verdict(Verdict::Keep(kept)) => Answer::Keep(row(kept)),
             Metadata::Verdict(Verdict::KeepAll) => Answer::KeepAll,
@@ -251,7 +254,7 @@ impl mks_laws::Resolver for TestedResolver<'_> {
         if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
             return Some(Ok(Answer::KeepAll));
         }
-        let outcome = self.live(life, |instance| self.resolver.by_value_in(instance, &columns, values));
+        let outcome = self.with_instance(life, |instance| self.resolver.by_value_in(instance, &columns, values));
         Some(outcome.map(|outcome| match outcome {
             Outcome::Keep(kept) => Answer::Keep(row(kept)),
             Outcome::KeepSome(kept) => Answer::KeepSome(kept.into_iter().map(row).collect()),
@@ -273,7 +276,7 @@ impl mks_laws::Resolver for TestedResolver<'_> {
             return Ok(Some(value));
         }
         let new = || self.resolver.instantiate().map_err(String::from);
-        live(Life::Warm, &self.sampler, new, |instance| self.resolver.sample_in(instance, seed))
+        with_instance(Life::Warm, &self.sampler, new, |instance| self.resolver.sample_in(instance, seed))
     }
 }
 
@@ -285,7 +288,7 @@ struct TestedDataType<'a> {
 }
 
 impl TestedDataType<'_> {
-    fn live<T>(
+    fn with_instance<T>(
         &self,
         life: Life,
         call: impl FnOnce(&mut data_type::Instance) -> Result<T, DataTypeError>,
@@ -297,7 +300,7 @@ impl TestedDataType<'_> {
             Err(DataTypeError::Refused(reason)) => Ok(Err(reason)),
             Err(error) => Err(error),
         };
-        live(life, &self.warm, new, call).map_err(|error| error.to_string())
+        with_instance(life, &self.warm, new, call).map_err(|error| error.to_string())
     }
 }
 
@@ -305,20 +308,21 @@ impl mks_laws::DataType for TestedDataType<'_> {
     fn update(&self, life: Life, update: &Update<'_>) -> Result<Result<mks_laws::Effect, String>, String> {
         let Update { node, incarnation, counter, now, state, op } = *update;
         let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
-        let effect = self.live(life, |instance| self.data_type.update_in(instance, dot, Hlc(now), state, op))?;
+        let effect =
+            self.with_instance(life, |instance| self.data_type.update_in(instance, dot, Hlc(now), state, op))?;
         Ok(effect.map(|Effect { state, delta, reply }| mks_laws::Effect { state, delta, reply }))
     }
 
     fn merge(&self, life: Life, states: &[&[u8]]) -> Result<Result<Vec<u8>, String>, String> {
-        self.live(life, |instance| self.data_type.merge_in(instance, states))
+        self.with_instance(life, |instance| self.data_type.merge_in(instance, states))
     }
 
     fn query(&self, life: Life, state: &[u8], question: &[u8]) -> Result<Result<Vec<u8>, String>, String> {
-        self.live(life, |instance| self.data_type.query_in(instance, state, question))
+        self.with_instance(life, |instance| self.data_type.query_in(instance, state, question))
     }
 
     fn validate(&self, life: Life, state: &[u8]) -> Result<Result<(), String>, String> {
-        self.live(life, |instance| self.data_type.validate_in(instance, state))
+        self.with_instance(life, |instance| self.data_type.validate_in(instance, state))
     }
 
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String> {
@@ -329,12 +333,12 @@ impl mks_laws::DataType for TestedDataType<'_> {
         let call = |instance: &mut data_type::Instance| {
             self.data_type.sample_in(instance, seed).map_err(|error| error.to_string())
         };
-        live(Life::Warm, &self.sampler, new, call)
+        with_instance(Life::Warm, &self.sampler, new, call)
     }
 
     fn diff(&self, life: Life, ours: &[u8], theirs: &[u8]) -> Option<Result<Result<Option<Vec<u8>>, String>, String>> {
         self.data_type.has_summaries().then(|| {
-            self.live(life, |instance| {
+            self.with_instance(life, |instance| {
                 let summary = self.data_type.summary_in(instance, theirs)?;
                 self.data_type.diff_in(instance, ours, &summary)
             })

@@ -8,7 +8,7 @@
 //! A file that does not match the hash in its name is deleted, and the node fetches the component again from a peer. So
 //! no index is needed, and directories with the same plugins have the same fingerprint on all nodes.
 
-use crate::cache::{Tree, write_whole};
+use crate::cache::{Tree, write_atomic};
 use crate::error::SandboxError;
 use mks_logic::port::ResolverHash;
 use std::collections::BTreeSet;
@@ -52,7 +52,7 @@ impl Components {
     /// When the disk can't be read.
     pub fn read(&self, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
         for folder in [&self.directory, &self.builtin] {
-            if let Some(bytes) = whole(&path(folder, hash), hash)? {
+            if let Some(bytes) = read_verified(&path(folder, hash), hash)? {
                 return Ok(Some(bytes));
             }
         }
@@ -71,8 +71,8 @@ impl Components {
     /// # Errors
     /// When the disk can't be read.
     pub fn piece(&self, hash: ResolverHash, offset: u64, bytes_max: u64) -> io::Result<Option<(u64, Vec<u8>)>> {
-        let uploaded = there(File::open(path(&self.directory, hash)))?;
-        let found = uploaded.map_or_else(|| there(File::open(path(&self.builtin, hash))), |file| Ok(Some(file)));
+        let uploaded = if_exists(File::open(path(&self.directory, hash)))?;
+        let found = uploaded.map_or_else(|| if_exists(File::open(path(&self.builtin, hash))), |file| Ok(Some(file)));
         let Some(mut file) = found? else { return Ok(None) };
         let total = file.metadata()?.len();
         file.seek(SeekFrom::Start(offset.min(total)))?;
@@ -102,8 +102,8 @@ impl Components {
     /// # Errors
     /// When the disk can't be written.
     pub fn remove(&self, hash: ResolverHash) -> io::Result<()> {
-        there(fs::remove_file(path(&self.directory, hash)))?;
-        there(fs::remove_file(path(&self.builtin, hash)))?;
+        if_exists(fs::remove_file(path(&self.directory, hash)))?;
+        if_exists(fs::remove_file(path(&self.builtin, hash)))?;
         Ok(())
     }
 
@@ -114,8 +114,8 @@ impl Components {
     pub fn list(&self) -> io::Result<BTreeSet<ResolverHash>> {
         let mut all = BTreeSet::new();
         for folder in [&self.directory, &self.builtin] {
-            for entry in there(fs::read_dir(folder))?.into_iter().flatten() {
-                all.extend(named(&entry?.path()));
+            for entry in if_exists(fs::read_dir(folder))?.into_iter().flatten() {
+                all.extend(hash_from_name(&entry?.path()));
             }
         }
         Ok(all)
@@ -139,7 +139,7 @@ fn path(folder: &Path, hash: ResolverHash) -> PathBuf {
 }
 
 /// Maps a `NotFound` error to `None`.
-fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
+fn if_exists<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
@@ -147,8 +147,8 @@ fn there<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 /// Reads a file and verifies its hash. On a mismatch, deletes the file and returns `None`.
-fn whole(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
-    let Some(bytes) = there(fs::read(path))? else { return Ok(None) };
+fn read_verified(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>> {
+    let Some(bytes) = if_exists(fs::read(path))? else { return Ok(None) };
     if blake3::hash(&bytes) == blake3::Hash::from(hash.0) {
         return Ok(Some(bytes));
     }
@@ -161,7 +161,7 @@ fn write(folder: &Path, bytes: &[u8]) -> io::Result<ResolverHash> {
     let hash = ResolverHash(*blake3::hash(bytes).as_bytes());
     // The directory may have been deleted while the node was running.
     make_directory(folder)?;
-    write_whole(&path(folder, hash), bytes)?;
+    write_atomic(&path(folder, hash), bytes)?;
     File::open(folder)?.sync_all()?;
     Ok(hash)
 }
@@ -172,8 +172,8 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
         let entry = entry?;
         let (path, kind) = (entry.path(), entry.file_type()?);
         // Delete unknown entries without reading them, because an entry could be a symlink to any path.
-        let is_whole = match named(&path) {
-            Some(hash) if kind.is_file() => whole(&path, hash)?.is_some(),
+        let is_whole = match hash_from_name(&path) {
+            Some(hash) if kind.is_file() => read_verified(&path, hash)?.is_some(),
             _ if kind.is_dir() => fs::remove_dir_all(&path).map(|()| false)?,
             _ => fs::remove_file(&path).map(|()| false)?,
         };
@@ -185,7 +185,7 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Parses the content hash from a component's file name.
-fn named(path: &Path) -> Option<ResolverHash> {
+fn hash_from_name(path: &Path) -> Option<ResolverHash> {
     let is_ours = path.extension().is_some_and(|extension| extension == EXTENSION);
     let hash = path.file_stem().filter(|_| is_ours).and_then(|stem| blake3::Hash::from_hex(stem.to_str()?).ok())?;
     Some(ResolverHash(*hash.as_bytes()))

@@ -9,7 +9,7 @@
 //! may use the rest.
 
 use crate::bindings::datatype::{crdt, crdt_delta};
-use crate::engine::{Deadline, Guest, SharedEngine, Unanswered, shorten};
+use crate::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use crate::error::SandboxError;
 use crate::faults::{Blame, Faults};
 use crate::loader::{Interface, Loader, check_info};
@@ -30,7 +30,7 @@ const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 pub const STATES_MAX: usize = 64;
 /// States up to this total size are merged in one call. Larger states are merged one at a time, because a plugin's
 /// memory is freed only when the call ends.
-const TOGETHER_BYTES: usize = 64 << 10;
+const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// A call's deadline grows by one millisecond per this many input bytes. An or-set of short strings needs a fraction of
 /// that time.
 const BYTES_PER_MS: usize = 1 << 10;
@@ -83,14 +83,14 @@ pub enum DataTypeError {
     Failed(String),
     /// The node had no memory or no free pool slot for the instance.
     #[error("this node has no capacity to run the data type now: {0}")]
-    NoRoom(String),
+    NoSpace(String),
 }
 
-impl From<Unanswered> for DataTypeError {
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::Failed(reason) => Self::Failed(reason),
-            Unanswered::NoRoom(reason) => Self::NoRoom(reason),
+impl From<CallError> for DataTypeError {
+    fn from(call_error: CallError) -> Self {
+        match call_error {
+            CallError::Failed(reason) => Self::Failed(reason),
+            CallError::NoSpace(reason) => Self::NoSpace(reason),
         }
     }
 }
@@ -103,7 +103,7 @@ impl From<DataTypeError> for TypeError {
                 Self::Refused(error.to_string())
             }
             DataTypeError::Failed(reason) => Self::Failed(reason),
-            DataTypeError::NoRoom(reason) => Self::NoRoom(reason),
+            DataTypeError::NoSpace(reason) => Self::NoSpace(reason),
         }
     }
 }
@@ -148,7 +148,7 @@ pub struct DataType {
     name: String,
     version: String,
     engine: SharedEngine,
-    component: InstancePre<Guest>,
+    component: InstancePre<HostState>,
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
     bounds: Bounds,
@@ -162,7 +162,7 @@ pub struct DataType {
 
 /// One instance of a data type.
 pub(crate) struct Instance {
-    store: Store<Guest>,
+    store: Store<HostState>,
     crdt: crdt::Guest,
     delta: Option<crdt_delta::Guest>,
 }
@@ -181,7 +181,7 @@ impl std::fmt::Debug for DataType {
 }
 
 /// The result of a plugin call. The outer error is a trap, and the inner error is a rejection by the plugin.
-type Called<T> = wasmtime::Result<Result<T, String>>;
+type CallResult<T> = wasmtime::Result<Result<T, String>>;
 
 impl DataType {
     /// Loads a data type and reads its name and version. `source` names the component in error messages.
@@ -195,10 +195,10 @@ impl DataType {
         let loaded = loader.load(source, bytes, &[])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
-        let linker: Linker<Guest> = loader.linker();
+        let linker: Linker<HostState> = loader.linker();
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
         let crdt = crdt::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
-        let has_delta = loader.exports(&loaded.component).iter().any(|export| DELTA.names(export));
+        let has_delta = loader.exports(&loaded.component).iter().any(|export| DELTA.matches(export));
         let delta = has_delta.then(|| crdt_delta::GuestIndices::new(&component)).transpose().map_err(wrong(DELTA))?;
         let hash = ResolverHash(*loaded.hash.as_bytes());
         let mut data_type = Self {
@@ -215,10 +215,10 @@ impl DataType {
             calls: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         };
-        let failed = |unanswered: Unanswered| unanswered.at_load(source);
+        let failed = |call_error: CallError| call_error.at_load(source);
         let mut instance = data_type.instantiate_within(Deadline::LOADING, 0).map_err(failed)?;
         let info = instance.crdt.call_describe(&mut instance.store);
-        let info = info.map_err(|error| failed(engine.ended(Deadline::LOADING, &instance.store, &error)))?;
+        let info = info.map_err(|error| failed(engine.call_error(Deadline::LOADING, &instance.store, &error)))?;
         check_info(source, &info.name, &info.version)?;
         (data_type.name, data_type.version) = (info.name, info.version);
         Ok(data_type)
@@ -264,7 +264,7 @@ impl DataType {
     /// changed.
     pub fn update(&self, dot: Dot, now: Hlc, state: Option<&[u8]>, op: &[u8]) -> Result<Effect, DataTypeError> {
         let before = state.map_or(0, <[u8]>::len);
-        self.fresh(before + op.len(), |instance| {
+        self.call_fresh(before + op.len(), |instance| {
             let effect = self.update_in(instance, dot, now, state, op)?;
             if effect.state.len() > before {
                 self.check_growth(effect.state.len(), instance.memory_bytes())?;
@@ -278,14 +278,14 @@ impl DataType {
     /// # Errors
     /// Fails if an input is not a valid state, or the plugin call fails.
     pub fn merge(&self, states: &[&[u8]]) -> Result<Vec<u8>, DataTypeError> {
-        self.fresh(bytes_of(states), |instance| self.merge_in(instance, states))
+        self.call_fresh(bytes_of(states), |instance| self.merge_in(instance, states))
     }
 
     /// Merges one or more states, using several plugin calls if the states are many or large.
-    pub(crate) fn joined(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
+    pub(crate) fn join_all(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
         // These states were already stored, so an invalid state is a failure and not the client's fault.
         let failed = |error: DataTypeError| match error {
-            DataTypeError::NoRoom(reason) => TypeError::NoRoom(reason),
+            DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
             error => TypeError::Failed(error.to_string()),
         };
         let Some((first, mut rest)) = states.split_first() else {
@@ -296,7 +296,7 @@ impl DataType {
             let mut bytes = joined.len();
             let is_small = |state: &&Bytes| {
                 bytes += state.len();
-                bytes <= TOGETHER_BYTES
+                bytes <= MERGE_BATCH_BYTES
             };
             let together = rest.iter().take(STATES_MAX - 1).take_while(is_small).count().max(1);
             let (group, later) = rest.split_at(together);
@@ -308,15 +308,15 @@ impl DataType {
     }
 
     /// Merges `states`, which may be empty, and applies an operation to the result.
-    pub(crate) fn applied(
+    pub(crate) fn apply(
         &self,
         (dot, now): (Dot, Hlc),
         states: &[Bytes],
         operation: &Bytes,
     ) -> Result<NewState, TypeError> {
-        let state = if states.is_empty() { None } else { Some(self.joined(states)?) };
+        let state = if states.is_empty() { None } else { Some(self.join_all(states)?) };
         let updated = self.update(dot, now, state.as_deref(), operation);
-        let Effect { state, reply, .. } = updated.map_err(|error| self.judged(state.as_deref(), error))?;
+        let Effect { state, reply, .. } = updated.map_err(|error| self.classify(state.as_deref(), error))?;
         Ok(NewState { state: state.into(), reply: reply.map(Bytes::from) })
     }
 
@@ -325,7 +325,7 @@ impl DataType {
     /// # Errors
     /// Fails if the plugin rejects the query, or the call fails.
     pub fn query(&self, state: &[u8], question: &[u8]) -> Result<Vec<u8>, DataTypeError> {
-        self.fresh(state.len() + question.len(), |instance| self.query_in(instance, state, question))
+        self.call_fresh(state.len() + question.len(), |instance| self.query_in(instance, state, question))
     }
 
     /// Checks that bytes from a client or a peer are a valid state.
@@ -333,7 +333,7 @@ impl DataType {
     /// # Errors
     /// Returns [`DataTypeError::Refused`] if the state is invalid.
     pub fn validate(&self, state: &[u8]) -> Result<(), DataTypeError> {
-        self.fresh(state.len(), |instance| self.validate_in(instance, state))
+        self.call_fresh(state.len(), |instance| self.validate_in(instance, state))
     }
 
     /// Returns a compact summary of a state, or `None` if the data type does not support summaries.
@@ -341,7 +341,7 @@ impl DataType {
     /// # Errors
     /// Fails if the state is invalid, or the plugin call fails.
     pub fn summary(&self, state: &[u8]) -> Option<Result<Vec<u8>, DataTypeError>> {
-        self.delta.as_ref().map(|_| self.fresh(state.len(), |instance| self.summary_in(instance, state)))
+        self.delta.as_ref().map(|_| self.call_fresh(state.len(), |instance| self.summary_in(instance, state)))
     }
 
     /// Returns the part of `state` that a peer with this summary lacks, if any. The outer `None` means that the data
@@ -351,7 +351,7 @@ impl DataType {
     /// Fails if the state or the summary is invalid, or the plugin call fails.
     pub fn diff(&self, state: &[u8], summary: &[u8]) -> Option<Result<Option<Vec<u8>>, DataTypeError>> {
         let given = state.len() + summary.len();
-        self.delta.as_ref().map(|_| self.fresh(given, |instance| self.diff_in(instance, state, summary)))
+        self.delta.as_ref().map(|_| self.call_fresh(given, |instance| self.diff_in(instance, state, summary)))
     }
 
     pub(crate) fn update_in(
@@ -369,9 +369,9 @@ impl DataType {
         let context = crdt::Context { dot, now: now.0 };
         let update = |Instance { store, crdt, .. }: &mut Instance| crdt.call_update(store, context, state, op);
         let crdt::Effect { state, delta, reply } = self.call(instance, given, update)?;
-        self.check_made("a new state", state.len(), given)?;
-        self.check_made("a delta", delta.as_ref().map_or(0, Vec::len), given)?;
-        self.check_made("a reply", reply.as_ref().map_or(0, Vec::len), given)?;
+        self.check_output("a new state", state.len(), given)?;
+        self.check_output("a delta", delta.as_ref().map_or(0, Vec::len), given)?;
+        self.check_output("a reply", reply.as_ref().map_or(0, Vec::len), given)?;
         Ok(Effect { state, delta, reply })
     }
 
@@ -379,7 +379,7 @@ impl DataType {
         fits("the list of states", states.len(), STATES_MAX)?;
         let given = bytes_of(states);
         let merged = self.call(instance, given, |Instance { store, crdt, .. }| crdt.call_merge(store, states))?;
-        self.check_made("a merged state", merged.len(), given)?;
+        self.check_output("a merged state", merged.len(), given)?;
         Ok(merged)
     }
 
@@ -393,7 +393,7 @@ impl DataType {
         let given = state.len() + question.len();
         let query = |Instance { store, crdt, .. }: &mut Instance| crdt.call_query(store, state, question);
         let answer = self.call(instance, given, query)?;
-        self.check_made("an answer", answer.len(), given)?;
+        self.check_output("an answer", answer.len(), given)?;
         Ok(answer)
     }
 
@@ -404,7 +404,7 @@ impl DataType {
     pub(crate) fn summary_in(&self, instance: &mut Instance, state: &[u8]) -> Result<Vec<u8>, DataTypeError> {
         let call = |Instance { store, delta, .. }: &mut Instance| delta_of(delta)?.call_summary(store, state);
         let summary = self.call(instance, state.len(), call)?;
-        self.check_made("a summary", summary.len(), state.len())?;
+        self.check_output("a summary", summary.len(), state.len())?;
         Ok(summary)
     }
 
@@ -417,7 +417,7 @@ impl DataType {
         let given = state.len() + summary.len();
         let call = |Instance { store, delta, .. }: &mut Instance| delta_of(delta)?.call_diff(store, state, summary);
         let diff = self.call(instance, given, call)?;
-        self.check_made("a diff", diff.as_ref().map_or(0, Vec::len), given)?;
+        self.check_output("a diff", diff.as_ref().map_or(0, Vec::len), given)?;
         Ok(diff)
     }
 
@@ -427,12 +427,12 @@ impl DataType {
     }
 
     /// Creates an instance with the limits for small states, as used by the law checks.
-    pub(crate) fn instantiate(&self) -> Result<Instance, Unanswered> {
+    pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
         self.instantiate_within(self.bounds.deadline(0), 0)
     }
 
-    fn instantiate_within(&self, deadline: Deadline, given: usize) -> Result<Instance, Unanswered> {
-        let explain = |error: wasmtime::Error| self.engine.unanswered(deadline, &error);
+    fn instantiate_within(&self, deadline: Deadline, given: usize) -> Result<Instance, CallError> {
+        let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
         let mut store = self.engine.store_with(deadline, self.bounds.memory_bytes(given));
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let crdt = self.crdt.load(&mut store, &exports).map_err(explain)?;
@@ -441,7 +441,7 @@ impl DataType {
     }
 
     /// Runs `call` in a fresh instance that is sized for `given` input bytes, and updates the counters.
-    fn fresh<T>(
+    fn call_fresh<T>(
         &self,
         given: usize,
         call: impl FnOnce(&mut Instance) -> Result<T, DataTypeError>,
@@ -460,7 +460,7 @@ impl DataType {
 
     /// Converts the error of an operation or query on a stored state. If the plugin can't read the stored state, a
     /// rejection becomes a failure, because the client's input was not the cause.
-    pub(crate) fn judged(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
+    pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {
             Some(Err(DataTypeError::Refused(reason))) => {
@@ -473,34 +473,34 @@ impl DataType {
     /// Records a failed client operation with the circuit breaker. Failed queries are not recorded.
     pub(crate) fn blame(&self, key: u64, connection: u64, reason: &str) {
         if !self.builtin {
-            self.faults.note(Instant::now(), Blame { keys: &[key], connection: Some(connection) }, reason);
+            self.faults.record(Instant::now(), Blame { keys: &[key], connection: Some(connection) }, reason);
         }
     }
 
     /// Runs `call`, which blocks the writer thread, and records its CPU time with the circuit breaker. Built-in data
     /// types are exempt.
-    pub(crate) fn watched<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
+    pub(crate) fn timed<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
         let bytes: usize = states.iter().map(Bytes::len).sum();
-        if self.builtin { call() } else { self.faults.watch(bytes / BYTES_PER_CONFLICT, call) }
+        if self.builtin { call() } else { self.faults.timed(bytes / BYTES_PER_CONFLICT, call) }
     }
 
     fn call<T>(
         &self,
         instance: &mut Instance,
         given: usize,
-        call: impl FnOnce(&mut Instance) -> Called<T>,
+        call: impl FnOnce(&mut Instance) -> CallResult<T>,
     ) -> Result<T, DataTypeError> {
         fits("the input of a call", given, self.bounds.memory_bytes_max / COPIES_MIN)?;
         let deadline = self.bounds.deadline(given);
         deadline.start(&mut instance.store);
         // One call may return a state, a delta and a reply together.
         instance.store.set_hostcall_fuel(self.bounds.state_bytes_max.saturating_add(given).saturating_mul(3));
-        let answer = call(instance).map_err(|error| self.engine.ended(deadline, &instance.store, &error))?;
+        let answer = call(instance).map_err(|error| self.engine.call_error(deadline, &instance.store, &error))?;
         answer.map_err(|reason| DataTypeError::Refused(shorten(reason)))
     }
 
     /// Checks the size of a plugin's output, which may exceed the size of the input by at most `state_bytes_max`.
-    fn check_made(&self, what: &'static str, bytes: usize, given: usize) -> Result<(), DataTypeError> {
+    fn check_output(&self, what: &'static str, bytes: usize, given: usize) -> Result<(), DataTypeError> {
         fits(what, bytes, self.bounds.state_bytes_max.saturating_add(given))
     }
 

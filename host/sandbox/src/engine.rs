@@ -23,7 +23,7 @@ const STACK_BYTES_MAX: usize = 256 << 10;
 const GUARD_BYTES: u64 = 64 << 10;
 /// The address space reserved for each linear memory. It covers all 32-bit addresses, so accesses need no bounds
 /// checks.
-const ADDRESSES: u64 = 4 << 30;
+const RESERVATION_BYTES: u64 = 4 << 30;
 /// The maximum number of core instances in one component. Components built from JavaScript have 13.
 const CORE_INSTANCES_MAX: u32 = 64;
 /// The maximum number of memories in one component, and also of tables.
@@ -42,13 +42,13 @@ const HANDLES_MAX: usize = 16;
 const REASON_CHARS_MAX: usize = 300;
 
 /// How often the deadline of a call is extended, at most, while its thread is starved of CPU time.
-const PATIENCE: u32 = 50;
+const EXTENSIONS_MAX: u32 = 50;
 
 /// The host's state for one plugin instance, kept in its wasmtime `Store`.
-pub(crate) struct Guest {
+pub(crate) struct HostState {
     limits: StoreLimits,
     /// Tracks the deadline of the current call.
-    overtime: Overtime,
+    timer: CallTimer,
     /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
     /// The key and values that a resolver may read during a `by-value` call.
@@ -57,14 +57,14 @@ pub(crate) struct Guest {
     pub(crate) files: Option<Arc<dyn Files>>,
 }
 
-impl Guest {
+impl HostState {
     /// The size of the instance's linear memory, in bytes.
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
 }
 
-impl ResourceLimiter for Guest {
+impl ResourceLimiter for HostState {
     fn memory_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> wasmtime::Result<bool> {
         let may = self.limits.memory_growing(current, desired, maximum)?;
         if may {
@@ -100,29 +100,29 @@ impl ResourceLimiter for Guest {
 
 /// Why a plugin call returned no result, with a one-line reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Unanswered {
+pub(crate) enum CallError {
     /// The plugin trapped, timed out or exceeded a resource limit.
     Failed(String),
     /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
-    NoRoom(String),
+    NoSpace(String),
 }
 
-impl Unanswered {
+impl CallError {
     /// Converts the error into a load error for the component named `source`.
     pub(crate) fn at_load(self, source: &str) -> SandboxError {
         let component = source.to_owned();
         match self {
             Self::Failed(reason) => SandboxError::Failed { component, reason },
-            Self::NoRoom(reason) => SandboxError::NoRoom { component, reason },
+            Self::NoSpace(reason) => SandboxError::NoSpace { component, reason },
         }
     }
 }
 
-impl From<Unanswered> for String {
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::Failed(reason) => reason,
-            Unanswered::NoRoom(reason) => format!("this node has no capacity for another instance: {reason}"),
+impl From<CallError> for String {
+    fn from(call_error: CallError) -> Self {
+        match call_error {
+            CallError::Failed(reason) => reason,
+            CallError::NoSpace(reason) => format!("this node has no capacity for another instance: {reason}"),
         }
     }
 }
@@ -150,7 +150,7 @@ impl Engine {
     /// Creates the engine and starts the epoch ticker thread, which exits after the engine is dropped.
     pub(crate) fn new(options: &SandboxOptions) -> Result<Self, SandboxError> {
         let broken = |error: wasmtime::Error| SandboxError::Engine(format!("{error:#}"));
-        let engine = wasmtime::Engine::new(&config(options, ADDRESSES));
+        let engine = wasmtime::Engine::new(&config(options, RESERVATION_BYTES));
         // Fall back to a smaller reservation on systems that have a small or restricted address space.
         let engine =
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
@@ -164,26 +164,26 @@ impl Engine {
     }
 
     /// Classifies an error that occurred while instantiating a plugin.
-    pub(crate) fn unanswered(&self, deadline: Deadline, error: &wasmtime::Error) -> Unanswered {
-        self.sorted(deadline.explain(error), error)
+    pub(crate) fn start_error(&self, deadline: Deadline, error: &wasmtime::Error) -> CallError {
+        self.classify(deadline.explain(error), error)
     }
 
     /// Classifies the error of a plugin call. The reason includes the plugin's panic message, if any.
-    pub(crate) fn ended(&self, deadline: Deadline, store: impl AsContext, error: &wasmtime::Error) -> Unanswered {
-        self.sorted(deadline.explain_call(store, error), error)
+    pub(crate) fn call_error(&self, deadline: Deadline, store: impl AsContext, error: &wasmtime::Error) -> CallError {
+        self.classify(deadline.explain_call(store, error), error)
     }
 
     /// Distinguishes plugin failures from resource shortages of the node. Counts and logs the shortages.
-    fn sorted(&self, reason: String, error: &wasmtime::Error) -> Unanswered {
+    fn classify(&self, reason: String, error: &wasmtime::Error) -> CallError {
         if !is_shortage(error) {
-            return Unanswered::Failed(reason);
+            return CallError::Failed(reason);
         }
         let shortages = self.shortages.fetch_add(1, Relaxed) + 1;
         // Log only at powers of two, because every call may fail until resources are freed.
         if shortages.is_power_of_two() {
             tracing::warn!(shortages, reason, "no capacity to run a plugin; requests that need it are refused as busy");
         }
-        Unanswered::NoRoom(reason)
+        CallError::NoSpace(reason)
     }
 
     /// The number of calls that failed because the node lacked memory or a pool slot.
@@ -199,24 +199,24 @@ impl Engine {
     }
 
     /// Creates a store for one instance with the default memory limit, and starts `deadline`.
-    pub(crate) fn store(&self, deadline: Deadline) -> Store<Guest> {
+    pub(crate) fn store(&self, deadline: Deadline) -> Store<HostState> {
         self.store_with(deadline, self.instance_bytes_max)
     }
 
     /// Creates a store for one instance with the given memory limit, and starts `deadline`.
-    pub(crate) fn store_with(&self, deadline: Deadline, memory_bytes_max: usize) -> Store<Guest> {
+    pub(crate) fn store_with(&self, deadline: Deadline, memory_bytes_max: usize) -> Store<HostState> {
         let limits = StoreLimitsBuilder::new()
             .memory_size(memory_bytes_max)
             .table_elements(TABLE_ELEMENTS_MAX)
             .trap_on_grow_failure(true)
             .build();
-        let overtime = Overtime::of(deadline);
-        let guest = Guest { limits, overtime, memory_bytes: 0, siblings: None, files: None };
-        let mut store = Store::new(&self.engine, guest);
-        store.limiter(|guest| guest);
+        let timer = CallTimer::of(deadline);
+        let state = HostState { limits, timer, memory_bytes: 0, siblings: None, files: None };
+        let mut store = Store::new(&self.engine, state);
+        store.limiter(|state| state);
         store.set_hostcall_fuel(self.answer_bytes_max);
         store.set_max_component_handles(HANDLES_MAX);
-        store.epoch_deadline_callback(|mut store| Ok(store.data_mut().overtime.look(ThreadTime::now().as_duration())));
+        store.epoch_deadline_callback(|mut store| Ok(store.data_mut().timer.check(ThreadTime::now().as_duration())));
         deadline.start(&mut store);
         store
     }
@@ -242,19 +242,19 @@ impl Deadline {
     }
 
     /// Returns this deadline extended by `ms` milliseconds.
-    pub(crate) const fn and(self, ms: u64) -> Self {
+    pub(crate) const fn extended(self, ms: u64) -> Self {
         Self::new(self.ms + ms)
     }
 
     /// The number of ticks until a running call is first checked.
-    const fn first(self) -> u64 {
+    const fn first_check(self) -> u64 {
         self.ticks / 2
     }
 
     /// Starts the deadline for the next call in `store`.
-    pub(crate) fn start(self, store: &mut Store<Guest>) {
-        store.data_mut().overtime = Overtime::of(self);
-        store.set_epoch_deadline(self.first());
+    pub(crate) fn start(self, store: &mut Store<HostState>) {
+        store.data_mut().timer = CallTimer::of(self);
+        store.set_epoch_deadline(self.first_check());
     }
 
     /// Describes a failed call in one line, using the plugin's panic message if there is one.
@@ -284,28 +284,28 @@ impl Deadline {
 /// CPU time after half of the deadline. At the deadline, the host interrupts the call only if the thread has been
 /// running since that sample.
 #[derive(Clone, Copy, Debug)]
-struct Overtime {
+struct CallTimer {
     deadline: Deadline,
     /// The CPU time of the thread at the first check.
     since: Option<Duration>,
-    looks: u32,
+    checks: u32,
 }
 
-impl Overtime {
+impl CallTimer {
     const fn of(deadline: Deadline) -> Self {
-        Self { deadline, since: None, looks: 0 }
+        Self { deadline, since: None, checks: 0 }
     }
 
     /// Decides whether to interrupt the call. `worked` is the total CPU time of the calling thread.
-    fn look(&mut self, worked: Duration) -> UpdateDeadline {
-        let rest = self.deadline.ticks - self.deadline.first();
+    fn check(&mut self, worked: Duration) -> UpdateDeadline {
+        let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
         // Half of the remaining time counts as busy, because ticks are coarse and arrive late on a busy machine.
-        let busy = self.looks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
-        if busy || self.looks > PATIENCE {
+        let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
+        if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
         }
-        self.looks += 1;
+        self.checks += 1;
         UpdateDeadline::Continue(rest)
     }
 }
@@ -407,36 +407,37 @@ pub(crate) type SharedEngine = Arc<Engine>;
 mod tests {
     use super::*;
 
-    fn looks(work_between: Duration) -> Vec<bool> {
-        let mut overtime = Overtime::of(Deadline::new(20));
-        let mut goes_on = Vec::new();
+    fn run_checks(work_between: Duration) -> Vec<bool> {
+        let mut overtime = CallTimer::of(Deadline::new(20));
+        let mut continues = Vec::new();
         for i in 0..1_000 {
-            goes_on.push(matches!(overtime.look(work_between * i), UpdateDeadline::Continue(_)));
-            if goes_on.last() == Some(&false) {
+            continues.push(matches!(overtime.check(work_between * i), UpdateDeadline::Continue(_)));
+            if continues.last() == Some(&false) {
                 break;
             }
         }
-        goes_on
+        continues
     }
 
     #[test]
     fn a_plugin_that_uses_the_cpu_is_interrupted_at_its_deadline() {
-        assert_eq!(looks(Duration::from_millis(15)), [true, false]);
-        assert_eq!(looks(Duration::from_millis(8)), [true, false]);
+        assert_eq!(run_checks(Duration::from_millis(15)), [true, false]);
+        assert_eq!(run_checks(Duration::from_millis(8)), [true, false]);
     }
 
     #[test]
     fn a_plugin_starved_of_cpu_gets_a_bounded_number_of_extensions() {
-        assert_eq!(looks(Duration::from_millis(1)).len(), 9, "interrupted after 8 ms of work");
-        assert_eq!(looks(Duration::ZERO).len(), PATIENCE as usize + 2);
+        assert_eq!(run_checks(Duration::from_millis(1)).len(), 9, "interrupted after 8 ms of work");
+        assert_eq!(run_checks(Duration::ZERO).len(), EXTENSIONS_MAX as usize + 2);
     }
 
     #[test]
     fn os_errors_are_shortages_and_plugin_errors_are_not() {
         let refused = wasmtime::Error::from(std::io::Error::from_raw_os_error(12)).context("failed to grow a memory");
         assert!(is_shortage(&refused), "{refused:#}");
-        for guest in [wasmtime::Error::from(Trap::MemoryOutOfBounds), wasmtime::format_err!("it took too much")] {
-            assert!(!is_shortage(&guest), "{guest:#}");
+        for plugin_error in [wasmtime::Error::from(Trap::MemoryOutOfBounds), wasmtime::format_err!("it took too much")]
+        {
+            assert!(!is_shortage(&plugin_error), "{plugin_error:#}");
         }
     }
 

@@ -85,7 +85,7 @@ pub enum SandboxError {
     },
     /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
     #[error("this node has no capacity to run the component {component} now: {reason}. Nothing was changed; try again")]
-    NoRoom {
+    NoSpace {
         /// The component's name or path.
         component: String,
         reason: String,

@@ -28,14 +28,14 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A call with less CPU time is never slow. Many fast calls indicate a high write rate, not a slow plugin.
 const SLOW: Duration = Duration::from_millis(1);
 /// One call resolves all conflicts of a commit, so the call may take [`SLOW`] for each group of this many conflicts.
-const CONFLICTS: usize = 100;
+const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// Whether `Recent::reason` is set. Readers can check this flag without taking the lock.
     suspended: AtomicBool,
-    lately: Mutex<Lately>,
+    recent: Mutex<Recent>,
 }
 
 /// The keys and the client connection that a failed call is attributed to.
@@ -48,7 +48,7 @@ pub(crate) struct Blame<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Lately {
+struct Recent {
     /// The time and the keys of each recent failure. No two entries have a key in common.
     failures: VecDeque<(Instant, Vec<u64>)>,
     /// The connections with failed calls, and the time of each connection's latest failure.
@@ -60,55 +60,55 @@ struct Lately {
 
 impl Faults {
     /// Records a failure at `now`, and suspends the plugin if the thresholds are reached.
-    pub(crate) fn note(&self, now: Instant, Blame { keys, connection }: Blame<'_>, reason: &str) {
-        let (mut lately, is_late) = (self.lately(), |then: &Instant| now.saturating_duration_since(*then) >= WINDOW);
-        let Lately { failures, connections, .. } = &mut *lately;
-        failures.retain(|(then, _)| !is_late(then));
+    pub(crate) fn record(&self, now: Instant, Blame { keys, connection }: Blame<'_>, reason: &str) {
+        let (mut recent, is_expired) = (self.recent(), |then: &Instant| now.saturating_duration_since(*then) >= WINDOW);
+        let Recent { failures, connections, .. } = &mut *recent;
+        failures.retain(|(then, _)| !is_expired(then));
         if !failures.iter().any(|(_, known)| known.iter().any(|key| keys.contains(key))) {
             failures.push_back((now, keys.to_vec()));
             failures.drain(..failures.len().saturating_sub(FAULTS_MAX));
         }
         if let Some(connection) = connection {
-            connections.retain(|known, then| *known != connection && !is_late(then));
+            connections.retain(|known, then| *known != connection && !is_expired(then));
             if connections.len() >= CONNECTIONS_MIN {
                 connections.pop_first();
             }
             connections.insert(connection, now);
         }
         let is_general = connection.is_none() || connections.len() >= CONNECTIONS_MIN;
-        if failures.len() >= FAULTS_MAX && is_general && lately.reason.is_none() {
-            lately.reason = Some(format!("{FAULTS_MAX} failures within a minute, the last one: {reason}"));
+        if failures.len() >= FAULTS_MAX && is_general && recent.reason.is_none() {
+            recent.reason = Some(format!("{FAULTS_MAX} failures within a minute, the last one: {reason}"));
             self.suspended.store(true, Ordering::Release);
         }
     }
 
     /// Runs `call`, which handles `conflicts` conflicts and blocks the writer thread, and records its CPU time.
-    pub(crate) fn watch<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
+    pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         let (begun, work) = (Instant::now(), ThreadTime::now());
         let answer = call();
         let now = Instant::now();
         // CPU time can't exceed wall time, so fast calls skip the system call that reads the thread's CPU clock.
         if now.saturating_duration_since(begun) >= SLOW {
-            self.note_work(now, conflicts, work.elapsed());
+            self.record_work(now, conflicts, work.elapsed());
         }
         answer
     }
 
     /// Records the CPU time of a call that ended at `now`. Too much time in slow calls counts as a failure.
-    fn note_work(&self, now: Instant, conflicts: usize, work: Duration) {
-        if work < SLOW * (conflicts / CONFLICTS).max(1) as u32 {
+    fn record_work(&self, now: Instant, conflicts: usize, work: Duration) {
+        if work < SLOW * (conflicts / CONFLICTS_PER_SLOW).max(1) as u32 {
             return;
         }
-        let mut lately = self.lately();
-        lately.slow.retain(|(then, _)| now.saturating_duration_since(*then) < SECOND);
-        lately.slow.push_back((now, work));
-        let all: Duration = lately.slow.iter().map(|(_, work)| *work).sum();
+        let mut recent = self.recent();
+        recent.slow.retain(|(then, _)| now.saturating_duration_since(*then) < SECOND);
+        recent.slow.push_back((now, work));
+        let all: Duration = recent.slow.iter().map(|(_, work)| *work).sum();
         if all <= SLOW_MAX {
             return;
         }
-        lately.slow.clear();
-        drop(lately);
-        self.note(
+        recent.slow.clear();
+        drop(recent);
+        self.record(
             now,
             Blame::default(),
             &format!("it is slow, and blocked all keyspaces for {} ms within a second", all.as_millis()),
@@ -121,17 +121,17 @@ impl Faults {
 
     /// Why the plugin is suspended, or `None` if it is not.
     pub(crate) fn reason(&self) -> Option<String> {
-        if self.is_suspended() { self.lately().reason.clone() } else { None }
+        if self.is_suspended() { self.recent().reason.clone() } else { None }
     }
 
     /// Resumes the plugin and clears its failure history.
-    pub(crate) fn forgive(&self) {
-        *self.lately() = Lately::default();
+    pub(crate) fn reset(&self) {
+        *self.recent() = Recent::default();
         self.suspended.store(false, Ordering::Release);
     }
 
-    fn lately(&self) -> MutexGuard<'_, Lately> {
-        self.lately.lock().unwrap_or_else(PoisonError::into_inner)
+    fn recent(&self) -> MutexGuard<'_, Recent> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -143,19 +143,19 @@ mod tests {
     fn only_five_failures_within_a_minute_suspend_a_plugin() {
         let (faults, begin) = (Faults::default(), Instant::now());
         for i in 0..20 {
-            faults.note(begin + WINDOW * i / 4, Blame::default(), "it trapped");
+            faults.record(begin + WINDOW * i / 4, Blame::default(), "it trapped");
         }
         assert_eq!((faults.is_suspended(), faults.reason()), (false, None), "four within each minute");
         let later = begin + WINDOW * 10;
         for i in 0..FAULTS_MAX as u32 {
             assert!(!faults.is_suspended());
-            faults.note(later + Duration::from_secs(u64::from(i)), Blame::default(), &format!("trap {i}"));
+            faults.record(later + Duration::from_secs(u64::from(i)), Blame::default(), &format!("trap {i}"));
         }
         assert!(faults.reason().expect("suspended").contains("5 failures within a minute, the last one: trap 4"));
-        faults.note(later, Blame::default(), "another");
+        faults.record(later, Blame::default(), "another");
         assert!(faults.reason().expect("suspended").contains("trap 4"), "the first reason stays");
-        faults.forgive();
-        faults.note(later, Blame::default(), "another");
+        faults.reset();
+        faults.record(later, Blame::default(), "another");
         assert!(!faults.is_suspended());
     }
 
@@ -163,7 +163,7 @@ mod tests {
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {
-            faults.note(now, Blame { keys: &keys, connection }, "it trapped");
+            faults.record(now, Blame { keys: &keys, connection }, "it trapped");
         }
         faults.is_suspended()
     }
@@ -183,7 +183,7 @@ mod tests {
     fn suspends(calls: u32, conflicts: usize, work: Duration) -> Option<String> {
         let (faults, begin) = (Faults::default(), Instant::now());
         for i in 0..calls * 60 {
-            faults.note_work(begin + SECOND * i / calls, conflicts, work);
+            faults.record_work(begin + SECOND * i / calls, conflicts, work);
         }
         faults.reason()
     }
@@ -200,7 +200,7 @@ mod tests {
         }
         let (faults, begin) = (Faults::default(), Instant::now());
         for second in 0..FAULTS_MAX as u32 - 1 {
-            (0..13).for_each(|_| faults.note_work(begin + SECOND * second, 1, ms(20)));
+            (0..13).for_each(|_| faults.record_work(begin + SECOND * second, 1, ms(20)));
         }
         assert!(!faults.is_suspended(), "a short burst must not suspend the plugin");
     }

@@ -1,6 +1,6 @@
 //! Loads components: checks size, validity and imports, and takes native code from the cache or compiles it.
 
-mod extent;
+mod expansion;
 
 use crate::author;
 use crate::cache::{Cache, CacheState};
@@ -36,7 +36,7 @@ impl Interface {
     }
 
     /// Whether an import or export is this interface, in this or a compatible version.
-    pub(crate) fn names(self, other: &str) -> bool {
+    pub(crate) fn matches(self, other: &str) -> bool {
         Self::parts(self.0) == Self::parts(other)
     }
 
@@ -46,7 +46,7 @@ impl Interface {
     }
 
     fn is_other_version(self, other: &str) -> bool {
-        !self.names(other) && self.is_of_same_name(other)
+        !self.matches(other) && self.is_of_same_name(other)
     }
 }
 
@@ -108,7 +108,7 @@ impl Loader {
     }
 
     /// Evicts the native code of an unused component from the cache.
-    pub(crate) fn forget(&self, hash: &blake3::Hash) {
+    pub(crate) fn evict(&self, hash: &blake3::Hash) {
         self.cache.remove(hash);
     }
 
@@ -128,7 +128,7 @@ impl Loader {
                 let component = name.to_owned();
                 return SandboxError::OtherVersion { component, expected: expected.0, found: shorten(other.clone()) };
             }
-            (exports, _) if exports.iter().any(|export| expected.names(export)) => {
+            (exports, _) if exports.iter().any(|export| expected.matches(export)) => {
                 format!("it with other types: {error:#}")
             }
             (exports, _) => exports.join(", "),
@@ -187,12 +187,12 @@ impl Loader {
                 "it is a core module; turn it into a component with `mks plugin build` or `wasm-tools component new`";
             return Err(malformed(hint.to_owned()));
         }
-        extent::check(bytes).map_err(|error| malformed(shorten(format!("{error:#}"))))?;
+        expansion::check(bytes).map_err(|error| malformed(shorten(format!("{error:#}"))))?;
         let component = Component::from_binary(self.engine.inner(), bytes);
         let component = component.map_err(|error| malformed(shorten(format!("{error:#}"))))?;
         self.compiled.fetch_add(1, Relaxed);
         match component.serialize() {
-            Ok(code) => self.cache.keep(hash, &code),
+            Ok(code) => self.cache.insert(hash, &code),
             Err(error) => tracing::warn!(component = name, %error, "native code of a plugin can't be stored"),
         }
         Ok(component)
@@ -205,8 +205,10 @@ impl Loader {
         for (import, item) in kind.imports(self.engine.inner()) {
             let offence = match item.ty {
                 ComponentItem::ComponentInstance(_) if import == author::DEBUG => continue,
-                ComponentItem::ComponentInstance(_) if allowed.iter().any(|allowed| allowed.names(import)) => continue,
-                ComponentItem::ComponentInstance(instance) => self.first_item(&instance),
+                ComponentItem::ComponentInstance(_) if allowed.iter().any(|allowed| allowed.matches(import)) => {
+                    continue;
+                }
+                ComponentItem::ComponentInstance(instance) => self.first_non_type(&instance),
                 ComponentItem::Type(_) => continue,
                 _ => Some(String::new()),
             };
@@ -223,7 +225,7 @@ impl Loader {
     }
 
     /// The name of the first item in an interface that is not a plain type.
-    fn first_item(&self, instance: &ComponentInstance) -> Option<String> {
+    fn first_non_type(&self, instance: &ComponentInstance) -> Option<String> {
         let mut exports = instance.exports(self.engine.inner());
         exports.find(|(_, item)| !matches!(item.ty, ComponentItem::Type(_))).map(|(name, _)| name.to_owned())
     }
@@ -266,14 +268,14 @@ mod tests {
     fn semver_compatible_versions_match_the_interface() {
         let ours = Interface("my-key-store:resolver/resolve@0.1.1");
         for compatible in ["my-key-store:resolver/resolve@0.1.0", "my-key-store:resolver/resolve@0.1.12"] {
-            assert!(ours.names(compatible) && !ours.is_other_version(compatible), "{compatible}");
+            assert!(ours.matches(compatible) && !ours.is_other_version(compatible), "{compatible}");
         }
         for other in ["my-key-store:resolver/resolve@0.2.0", "my-key-store:resolver/resolve@1.1.1"] {
-            assert!(!ours.names(other) && ours.is_other_version(other), "{other}");
+            assert!(!ours.matches(other) && ours.is_other_version(other), "{other}");
         }
         for foreign in ["my-key-store:resolver/settle@0.1.1", "a:b/c@0.1.1", "resolve", ""] {
-            assert!(!ours.names(foreign) && !ours.is_other_version(foreign), "{foreign}");
+            assert!(!ours.matches(foreign) && !ours.is_other_version(foreign), "{foreign}");
         }
-        assert!(Interface("a:b/c@1.2.0").names("a:b/c@1.9.0"));
+        assert!(Interface("a:b/c@1.2.0").matches("a:b/c@1.9.0"));
     }
 }

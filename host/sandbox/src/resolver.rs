@@ -3,7 +3,7 @@
 use crate::bindings::resolver::resolve::{self, Columns as Batch};
 use crate::bindings::resolver::{settle, siblings};
 use crate::counters::ResolverCounters;
-use crate::engine::{Deadline, Guest, SharedEngine, Unanswered};
+use crate::engine::{CallError, Deadline, HostState, SharedEngine};
 use crate::error::SandboxError;
 use crate::faults::{Blame, Faults};
 use crate::loader::{Interface, Loader, check_info};
@@ -80,7 +80,7 @@ pub struct Resolver {
     name: String,
     version: String,
     engine: SharedEngine,
-    component: InstancePre<Guest>,
+    component: InstancePre<HostState>,
     resolve: resolve::GuestIndices,
     /// Set if the resolver inspects values.
     settle: Option<settle::GuestIndices>,
@@ -103,7 +103,7 @@ pub struct Resolver {
 
 /// One instance of a resolver.
 pub(crate) struct Instance {
-    store: Store<Guest>,
+    store: Store<HostState>,
     resolve: resolve::Guest,
     settle: Option<settle::Guest>,
 }
@@ -143,11 +143,12 @@ impl Resolver {
         let loaded = loader.load(source, bytes, &[SIBLINGS])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
-        let mut linker: Linker<Guest> = loader.linker();
-        siblings::add_to_linker::<Guest, HasSelf<Guest>>(&mut linker, |guest| guest).map_err(wrong(SIBLINGS))?;
+        let mut linker: Linker<HostState> = loader.linker();
+        siblings::add_to_linker::<HostState, HasSelf<HostState>>(&mut linker, |state| state)
+            .map_err(wrong(SIBLINGS))?;
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
         let resolve = resolve::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
-        let sees_values = loader.exports(&loaded.component).iter().any(|export| SETTLE.names(export));
+        let sees_values = loader.exports(&loaded.component).iter().any(|export| SETTLE.matches(export));
         let settle = sees_values.then(|| settle::GuestIndices::new(&component)).transpose().map_err(wrong(SETTLE))?;
         let mut resolver = Self {
             hash: ResolverHash(*loaded.hash.as_bytes()),
@@ -170,14 +171,16 @@ impl Resolver {
             instances: AtomicU64::new(0),
         };
         let instance = resolver.instantiate_within(Deadline::LOADING);
-        let mut instance = instance.map_err(|unanswered| unanswered.at_load(source))?;
+        let mut instance = instance.map_err(|call_error| call_error.at_load(source))?;
         let info = instance.resolve.call_describe(&mut instance.store);
-        let info = info.map_err(|error| engine.ended(Deadline::LOADING, &instance.store, &error).at_load(source))?;
+        let info =
+            info.map_err(|error| engine.call_error(Deadline::LOADING, &instance.store, &error).at_load(source))?;
         check_info(source, &info.name, &info.version)?;
         (resolver.name, resolver.version) = (info.name, info.version);
         if let Some(settle) = &instance.settle {
             let when = settle.call_when(&mut instance.store);
-            let when = when.map_err(|error| engine.ended(Deadline::LOADING, &instance.store, &error).at_load(source));
+            let when =
+                when.map_err(|error| engine.call_error(Deadline::LOADING, &instance.store, &error).at_load(source));
             resolver.moment = match when? {
                 settle::Moment::AtWrite => Moment::AtWrite,
                 settle::Moment::AtRead => Moment::AtRead,
@@ -219,20 +222,20 @@ impl Resolver {
 
     /// Returns one verdict per conflict, based on metadata. If the resolver needs a conflict's values, all versions are
     /// kept.
-    pub(crate) fn settle(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        self.may_ask()?;
-        let verdicts = self.rehearse(conflicts);
+    pub(crate) fn resolve_batch(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        self.begin_call()?;
+        let verdicts = self.dry_run(conflicts);
         self.count(conflicts.len(), &conflicts.keys, verdicts.as_ref().err());
         verdicts
     }
 
     /// Resolves a batch by metadata, bypassing the call counters and the circuit breaker.
-    pub(crate) fn rehearse(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+    pub(crate) fn dry_run(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
             Answer::Verdict(verdict) => verdict,
             Answer::AskByValue => Verdict::KeepAll,
         };
-        Ok(self.ask(conflicts)?.into_iter().map(verdict).collect())
+        Ok(self.by_metadata(conflicts)?.into_iter().map(verdict).collect())
     }
 
     /// Resolves one conflict by its values.
@@ -241,21 +244,21 @@ impl Resolver {
     /// Fails if the resolver does not inspect values, the call fails, or the output is invalid. The caller must then
     /// keep all versions.
     pub fn by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
-        self.may_ask()?;
+        self.begin_call()?;
         let key = key_hash(&values.key);
-        let outcome = self.rehearse_by_value(versions, values);
+        let outcome = self.dry_run_by_value(versions, values);
         self.count(1, &[key], outcome.as_ref().err());
         outcome
     }
 
     /// Resolves one conflict by its values, bypassing the call counters and the circuit breaker.
-    pub(crate) fn rehearse_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
+    pub(crate) fn dry_run_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         // Never use a warm instance: the values must not stay in the plugin's memory after the call.
         let mut instance = self.instantiate()?;
         self.by_value_in(&mut instance, versions, values)
     }
 
-    fn may_ask(&self) -> Result<(), ResolveError> {
+    fn begin_call(&self) -> Result<(), ResolveError> {
         if let Some(reason) = self.faults.reason() {
             return Err(ResolveError::Failed(format!("it is suspended on this node: {reason}")));
         }
@@ -268,19 +271,19 @@ impl Resolver {
             self.conflicts.fetch_add(conflicts as u64, Relaxed);
             return;
         };
-        if matches!(error, ResolveError::NoRoom(_)) {
+        if matches!(error, ResolveError::NoSpace(_)) {
             return;
         }
         self.failures.fetch_add(1, Relaxed);
         if !self.builtin {
-            self.faults.note(Instant::now(), Blame { keys, connection: None }, &error.to_string());
+            self.faults.record(Instant::now(), Blame { keys, connection: None }, &error.to_string());
         }
     }
 
     /// Runs `call` and records its CPU time with the circuit breaker. Built-in resolvers are exempt. Read-time
     /// resolvers are exempt too, because they do not block the writer thread.
-    pub(crate) fn watched<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
-        if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.watch(conflicts, call) }
+    pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
+        if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.timed(conflicts, call) }
     }
 
     pub(crate) fn counters(&self) -> ResolverCounters {
@@ -294,18 +297,22 @@ impl Resolver {
         }
     }
 
-    pub(crate) fn ask(&self, conflicts: &Columns) -> Result<Vec<Answer>, ResolveError> {
+    pub(crate) fn by_metadata(&self, conflicts: &Columns) -> Result<Vec<Answer>, ResolveError> {
         let mut instance = match self.warm.as_ref().and_then(ArrayQueue::pop) {
             Some(instance) => instance,
             None => self.instantiate()?,
         };
         // An instance that fails here is dropped with its store: its memory may be in any state.
-        let answers = self.ask_in(&mut instance, conflicts)?;
+        let answers = self.by_metadata_in(&mut instance, conflicts)?;
         self.put_back(instance);
         Ok(answers)
     }
 
-    pub(crate) fn ask_in(&self, instance: &mut Instance, conflicts: &Columns) -> Result<Vec<Answer>, ResolveError> {
+    pub(crate) fn by_metadata_in(
+        &self,
+        instance: &mut Instance,
+        conflicts: &Columns,
+    ) -> Result<Vec<Answer>, ResolveError> {
         let rows = conflicts.nodes.len();
         if rows > self.batch_rows_max {
             let max = self.batch_rows_max;
@@ -313,8 +320,8 @@ impl Resolver {
         }
         self.deadline.start(&mut instance.store);
         let answers = instance.resolve.call_by_metadata(&mut instance.store, batch(conflicts));
-        let answers = answers.map_err(|error| self.engine.ended(self.deadline, &instance.store, &error))?;
-        checked(conflicts, &answers, self.sees_values())
+        let answers = answers.map_err(|error| self.engine.call_error(self.deadline, &instance.store, &error))?;
+        validate_answers(conflicts, &answers, self.sees_values())
     }
 
     pub(crate) fn by_value_in(
@@ -339,14 +346,14 @@ impl Resolver {
             Moment::AtRead => BYTES_PER_MS_AT_READ,
             Moment::AtWrite => BYTES_PER_MS_AT_WRITE,
         };
-        let deadline = self.deadline.and((values.bytes() / bytes_per_ms) as u64);
+        let deadline = self.deadline.extended((values.bytes() / bytes_per_ms) as u64);
         deadline.start(store);
         // Limit the output to the largest merged value, plus slack, plus the row indexes of `keep-some`.
         store.set_hostcall_fuel(merged_bytes_max.saturating_add(SLACK_BYTES).saturating_add(rows * 16));
         store.data_mut().siblings = Some(Siblings::new(values));
         let verdict = settle.call_by_value(&mut *store, &siblings);
         store.data_mut().siblings = None;
-        let verdict = verdict.map_err(|error| self.engine.ended(deadline, &*store, &error))?;
+        let verdict = verdict.map_err(|error| self.engine.call_error(deadline, &*store, &error))?;
         outcome(verdict, rows, merged_bytes_max)
     }
 
@@ -358,12 +365,12 @@ impl Resolver {
         settle.call_sample(&mut *store, seed).map_err(|error| self.deadline.explain_call(&*store, &error))
     }
 
-    pub(crate) fn instantiate(&self) -> Result<Instance, Unanswered> {
+    pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
         self.instantiate_within(self.deadline)
     }
 
-    fn instantiate_within(&self, deadline: Deadline) -> Result<Instance, Unanswered> {
-        let explain = |error: wasmtime::Error| self.engine.unanswered(deadline, &error);
+    fn instantiate_within(&self, deadline: Deadline) -> Result<Instance, CallError> {
+        let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
         let mut store = self.engine.store(deadline);
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let resolve = self.resolve.load(&mut store, &exports).map_err(explain)?;
@@ -380,11 +387,11 @@ impl Resolver {
     }
 }
 
-impl From<Unanswered> for ResolveError {
-    fn from(unanswered: Unanswered) -> Self {
-        match unanswered {
-            Unanswered::Failed(reason) => Self::Failed(reason),
-            Unanswered::NoRoom(reason) => Self::NoRoom(reason),
+impl From<CallError> for ResolveError {
+    fn from(call_error: CallError) -> Self {
+        match call_error {
+            CallError::Failed(reason) => Self::Failed(reason),
+            CallError::NoSpace(reason) => Self::NoSpace(reason),
         }
     }
 }
@@ -407,13 +414,13 @@ fn outcome(verdict: settle::Verdict, rows: usize, merged_bytes_max: usize) -> Re
     match verdict {
         settle::Verdict::Keep(row) if there(&row) => Ok(Outcome::Keep(row)),
         settle::Verdict::Keep(row) => {
-            Err(ResolveError::Nonsense(format!("it keeps row {row} of a conflict with {rows} versions")))
+            Err(ResolveError::InvalidAnswer(format!("it keeps row {row} of a conflict with {rows} versions")))
         }
         settle::Verdict::KeepSome(kept) => {
             let in_order = kept.windows(2).all(|pair| pair[0] < pair[1]);
             if kept.is_empty() || !in_order || !kept.iter().all(there) {
                 let what = format!("it keeps the rows {kept:?} of a conflict with {rows} versions");
-                return Err(ResolveError::Nonsense(crate::engine::shorten(what)));
+                return Err(ResolveError::InvalidAnswer(crate::engine::shorten(what)));
             }
             Ok(Outcome::KeepSome(kept))
         }
@@ -421,7 +428,7 @@ fn outcome(verdict: settle::Verdict, rows: usize, merged_bytes_max: usize) -> Re
         settle::Verdict::Merged(value) if value.len() <= merged_bytes_max => Ok(Outcome::Merged(value)),
         settle::Verdict::Merged(value) => {
             let what = format!("its merged value has {} bytes, and the limit is {merged_bytes_max}", value.len());
-            Err(ResolveError::Nonsense(what))
+            Err(ResolveError::InvalidAnswer(what))
         }
     }
 }
@@ -440,10 +447,10 @@ fn batch(conflicts: &Columns) -> Batch<'_> {
 }
 
 /// Validates untrusted `by-metadata` output: there is one result per conflict, and each row belongs to its conflict.
-fn checked(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Vec<Answer>, ResolveError> {
+fn validate_answers(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Vec<Answer>, ResolveError> {
     if answers.len() != conflicts.len() {
         let (answers, conflicts) = (answers.len(), conflicts.len());
-        return Err(ResolveError::Nonsense(format!("it gave {answers} answers to {conflicts} conflicts")));
+        return Err(ResolveError::InvalidAnswer(format!("it gave {answers} answers to {conflicts} conflicts")));
     }
     let verdict = |(i, &answer): (usize, &u32)| {
         let versions = conflicts.rows(i).len();
@@ -451,7 +458,7 @@ fn checked(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Ve
             KEEP_ALL => Ok(Answer::Verdict(Verdict::KeepAll)),
             ASK_BY_VALUE if sees_values => Ok(Answer::AskByValue),
             row if (row as usize) < versions => Ok(Answer::Verdict(Verdict::Keep(row))),
-            row => Err(ResolveError::Nonsense(format!(
+            row => Err(ResolveError::InvalidAnswer(format!(
                 "it keeps row {row} of conflict {i}, which has {versions} versions"
             ))),
         }
@@ -475,7 +482,7 @@ mod tests {
 
     #[test]
     fn a_row_within_the_conflict_is_a_valid_verdict() {
-        let answer = checked(&conflicts(&[2, 3]), &[1, KEEP_ALL], false);
+        let answer = validate_answers(&conflicts(&[2, 3]), &[1, KEEP_ALL], false);
         assert_eq!(answer, Ok(vec![Answer::Verdict(Verdict::Keep(1)), Answer::Verdict(Verdict::KeepAll)]));
     }
 
@@ -483,7 +490,10 @@ mod tests {
     fn rows_outside_the_conflict_and_reserved_results_are_rejected() {
         for answer in [2, 3, 0xFFFF_FFFD, 0xFFFF_FFFF] {
             assert!(
-                matches!(checked(&conflicts(&[2, 3]), &[answer, 0], false), Err(ResolveError::Nonsense(_))),
+                matches!(
+                    validate_answers(&conflicts(&[2, 3]), &[answer, 0], false),
+                    Err(ResolveError::InvalidAnswer(_))
+                ),
                 "{answer}"
             );
         }
@@ -492,15 +502,18 @@ mod tests {
     #[test]
     fn a_wrong_number_of_results_is_rejected() {
         for answers in [&[][..], &[0], &[0, 0, 0]] {
-            assert!(matches!(checked(&conflicts(&[2, 3]), answers, true), Err(ResolveError::Nonsense(_))));
+            assert!(matches!(
+                validate_answers(&conflicts(&[2, 3]), answers, true),
+                Err(ResolveError::InvalidAnswer(_))
+            ));
         }
     }
 
     #[test]
     fn only_a_value_resolver_may_request_values() {
-        let asked = |sees_values| checked(&conflicts(&[2, 3]), &[ASK_BY_VALUE, 0], sees_values);
+        let asked = |sees_values| validate_answers(&conflicts(&[2, 3]), &[ASK_BY_VALUE, 0], sees_values);
         assert_eq!(asked(true), Ok(vec![Answer::AskByValue, Answer::Verdict(Verdict::Keep(0))]));
-        assert!(matches!(asked(false), Err(ResolveError::Nonsense(_))));
+        assert!(matches!(asked(false), Err(ResolveError::InvalidAnswer(_))));
     }
 
     #[test]
@@ -510,7 +523,7 @@ mod tests {
         assert!(good.into_iter().all(|verdict| outcome(verdict, 2, 8).is_ok()));
         let rows = [vec![], vec![1, 0], vec![0, 0], vec![0, 2]].map(V::KeepSome);
         for verdict in rows.into_iter().chain([V::Keep(2), V::Merged(vec![0; 9])]) {
-            assert!(matches!(outcome(verdict, 2, 8), Err(ResolveError::Nonsense(_))));
+            assert!(matches!(outcome(verdict, 2, 8), Err(ResolveError::InvalidAnswer(_))));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
 use crate::plan::{AdapterConfig, AdapterInfo, AdapterSource, StoragePlan};
 use crate::resolver::{self, Bounds, Moment, Outcome, Resolver, Reuse};
-use crate::storage_engine::{self, Room, StorageEngine};
+use crate::storage_engine::{self, EngineRuntime, StorageEngine};
 use crate::value_adapter::Adapters;
 use crate::values::Values;
 use bytes::Bytes;
@@ -61,7 +61,7 @@ pub struct Sandbox {
     data_type_bounds: data_type::Bounds,
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
-    engines: Room,
+    engines: EngineRuntime,
     /// How often each adapter was opened. The map's size is bounded by the number of adapters that the node opens.
     adapter_calls: Mutex<BTreeMap<String, u64>>,
 }
@@ -107,7 +107,7 @@ impl Sandbox {
             data_type_bounds,
             data_types_max: options.data_types_max,
             data_types: RwLock::default(),
-            engines: Room::new(&options),
+            engines: EngineRuntime::new(&options),
             adapter_calls: Mutex::default(),
         }))
     }
@@ -123,10 +123,10 @@ impl Sandbox {
 
     /// The names, content hashes and roles of all built-in resolvers and data types.
     #[must_use]
-    pub fn builtin_code() -> Vec<(&'static str, ResolverHash, Role)> {
+    pub fn builtin_plugins() -> Vec<(&'static str, ResolverHash, Role)> {
         let roles = [
             (builtin::RESOLVERS, Role::Resolver),
-            (builtin::MERGERS, Role::Merger),
+            (builtin::MERGERS, Role::ReadMerger),
             (builtin::DATA_TYPES, Role::DataType),
         ];
         let hash = |b: &builtin::Builtin| ResolverHash(*blake3::hash(b.bytes).as_bytes());
@@ -149,7 +149,7 @@ impl Sandbox {
         let builtin = builtin::DATA_TYPES.iter().find(is).ok_or(TypeError::Unknown(hash))?;
         let loaded = self.load_data_type(builtin.name, builtin.bytes, true);
         loaded.map_err(|error| match error {
-            SandboxError::NoRoom { reason, .. } => TypeError::NoRoom(reason),
+            SandboxError::NoSpace { reason, .. } => TypeError::NoSpace(reason),
             error => TypeError::Failed(error.to_string()),
         })
     }
@@ -196,7 +196,7 @@ impl Sandbox {
             return Ok(());
         }
         match role {
-            Role::Resolver | Role::Merger | Role::Settler => self.load_resolver(source, bytes, true).map(drop),
+            Role::Resolver | Role::ReadMerger | Role::WriteMerger => self.load_resolver(source, bytes, true).map(drop),
             Role::DataType => self.load_data_type(source, bytes, true).map(drop),
         }
     }
@@ -205,15 +205,15 @@ impl Sandbox {
     pub fn uninstall(&self, hash: ResolverHash) {
         self.installed.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
         self.data_types.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
-        self.forget(hash);
+        self.evict(hash);
     }
 
     /// Evicts a plugin's native code from the cache, unless the plugin is built into this binary.
-    pub fn forget(&self, hash: ResolverHash) {
+    pub fn evict(&self, hash: ResolverHash) {
         if Self::builtin_component(hash).is_none() {
             let hash = blake3::Hash::from(hash.0);
-            self.loader.forget(&hash);
-            self.engines.forget(&hash);
+            self.loader.evict(&hash);
+            self.engines.evict(&hash);
         }
     }
 
@@ -242,9 +242,9 @@ impl Sandbox {
 
     /// Resumes a suspended plugin and clears its failure history.
     pub fn resume(&self, hash: ResolverHash) {
-        self.with_resolver(hash, |resolver| resolver.faults.forgive());
+        self.with_resolver(hash, |resolver| resolver.faults.reset());
         if let Some(data_type) = self.data_type(hash) {
-            data_type.faults.forgive();
+            data_type.faults.reset();
         }
     }
 
@@ -264,7 +264,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// Fails if the resolver is unknown, or its call fails. The caller must then keep all versions.
-    pub fn settle_by_value(
+    pub fn resolve_by_value(
         &self,
         hash: ResolverHash,
         versions: &Columns,
@@ -369,7 +369,7 @@ impl Sandbox {
     ///
     /// An instance needs memory for the values, the merged result and its own work. Siblings that are too large are
     /// rejected before the call, so they do not count as a failure of the resolver.
-    pub(crate) fn merged(
+    pub(crate) fn merge_with(
         &self,
         hash: ResolverHash,
         siblings: &Siblings,
@@ -444,9 +444,9 @@ impl Sandbox {
 }
 
 impl Resolve for Sandbox {
-    fn settle(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        let settle = |resolver: &Resolver| resolver.watched(conflicts.len(), || resolver.settle(conflicts));
-        self.with_resolver(hash, settle).ok_or(ResolveError::Unknown(hash))?
+    fn resolve(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        let call = |resolver: &Resolver| resolver.timed(conflicts.len(), || resolver.resolve_batch(conflicts));
+        self.with_resolver(hash, call).ok_or(ResolveError::Unknown(hash))?
     }
 
     fn has(&self, hash: ResolverHash) -> bool {
@@ -454,8 +454,8 @@ impl Resolve for Sandbox {
     }
 
     fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
-        self.merged(hash, siblings, |resolver, versions, values| {
-            resolver.watched(1, || resolver.by_value(versions, values))
+        self.merge_with(hash, siblings, |resolver, versions, values| {
+            resolver.timed(1, || resolver.by_value(versions, values))
         })
     }
 }
@@ -469,18 +469,18 @@ impl DataTypes for Sandbox {
         operation: &Bytes,
     ) -> Result<NewState, TypeError> {
         let data_type = self.data_type_or_builtin(data_type)?;
-        data_type.watched(states, || data_type.applied(at, states, operation))
+        data_type.timed(states, || data_type.apply(at, states, operation))
     }
 
     fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
         let data_type = self.data_type_or_builtin(data_type)?;
-        data_type.watched(states, || data_type.joined(states))
+        data_type.timed(states, || data_type.join_all(states))
     }
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError> {
         let data_type = self.data_type_or_builtin(data_type)?;
-        let state = data_type.joined(states)?;
-        let answer = data_type.query(&state, question).map_err(|error| data_type.judged(Some(&state), error))?;
+        let state = data_type.join_all(states)?;
+        let answer = data_type.query(&state, question).map_err(|error| data_type.classify(Some(&state), error))?;
         Ok(answer.into())
     }
 

@@ -1,35 +1,35 @@
 //! Implements the `siblings` import, through which a resolver reads the key and values of one conflict.
 
 use crate::bindings::resolver::siblings::Host;
-use crate::engine::Guest;
+use crate::engine::HostState;
 use crate::values::Siblings;
 
-impl Guest {
-    fn asked(&mut self) -> wasmtime::Result<&mut Siblings> {
+impl HostState {
+    fn current_siblings(&mut self) -> wasmtime::Result<&mut Siblings> {
         self.siblings.as_mut().ok_or_else(|| {
             wasmtime::format_err!("it reads values outside of by-value: answer 0xffffffff to be asked by value")
         })
     }
 }
 
-impl Host for Guest {
+impl Host for HostState {
     fn key(&mut self) -> wasmtime::Result<Vec<u8>> {
-        let siblings = self.asked()?;
+        let siblings = self.current_siblings()?;
         let key = siblings.values.key.clone();
-        siblings.hand_over(&key)
+        siblings.metered_copy(&key)
     }
 
     fn value(&mut self, row: u32) -> wasmtime::Result<Vec<u8>> {
-        let siblings = self.asked()?;
+        let siblings = self.current_siblings()?;
         let value = siblings.row(row)?;
-        siblings.hand_over(&value)
+        siblings.metered_copy(&value)
     }
 
     fn read(&mut self, row: u32, offset: u32, max_len: u32) -> wasmtime::Result<Vec<u8>> {
-        let siblings = self.asked()?;
+        let siblings = self.current_siblings()?;
         let value = siblings.row(row)?;
         let start = value.len().min(offset as usize);
         let end = value.len().min(start.saturating_add(max_len as usize));
-        siblings.hand_over(&value.slice(start..end))
+        siblings.metered_copy(&value.slice(start..end))
     }
 }

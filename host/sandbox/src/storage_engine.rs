@@ -4,13 +4,13 @@
 //! how to handle a failed call. This module only discards the failed instance.
 
 use crate::bindings::storage_engine::{engine as wit, files};
-use crate::engine::{Deadline, Engine, Guest, SharedEngine, check_shape, shorten};
+use crate::engine::{Deadline, Engine, HostState, SharedEngine, check_shape, shorten};
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
 use crate::options::SandboxOptions;
 use crate::plan::{AdapterConfig, AdapterInfo};
 use bytes::Bytes;
-use mks_logic::port::{Change, FileError, Files, FreeSpace, GuestEngine, Page, Rows, StartEngine, StoreError, Table};
+use mks_logic::port::{Change, FileError, Files, FreeSpace, Page, PluginEngine, Rows, StartEngine, StoreError, Table};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use wasmtime::Store;
@@ -35,12 +35,12 @@ const PAGE_BYTES: u32 = 256 << 10;
 const SLICE_BYTES: u32 = 1 << 20;
 
 /// The wasmtime engine and the loader for storage engine plugins, created on first use.
-pub(crate) struct Room {
+pub(crate) struct EngineRuntime {
     options: SandboxOptions,
     made: Mutex<Option<Arc<(SharedEngine, Loader)>>>,
 }
 
-impl Room {
+impl EngineRuntime {
     pub(crate) fn new(options: &SandboxOptions) -> Self {
         let options = SandboxOptions {
             directory: options.directory.join("engines"),
@@ -63,9 +63,9 @@ impl Room {
     }
 
     /// Evicts a component's native code from the cache. Does nothing if no storage engine has been loaded.
-    pub(crate) fn forget(&self, hash: &blake3::Hash) {
+    pub(crate) fn evict(&self, hash: &blake3::Hash) {
         if let Some(made) = &*self.made.lock().unwrap_or_else(PoisonError::into_inner) {
-            made.1.forget(hash);
+            made.1.evict(hash);
         }
     }
 }
@@ -75,7 +75,7 @@ pub struct StorageEngine {
     info: AdapterInfo,
     options: Vec<(String, String)>,
     engine: SharedEngine,
-    component: InstancePre<Guest>,
+    component: InstancePre<HostState>,
     exports: wit::GuestIndices,
     deadline: Deadline,
 }
@@ -87,30 +87,30 @@ impl fmt::Debug for StorageEngine {
 }
 
 struct Instance {
-    store: Store<Guest>,
+    store: Store<HostState>,
     exports: wit::Guest,
 }
 
 /// Loads a storage engine and checks the names of its options. The plugin validates their values when it is opened.
 pub(crate) fn load(
-    room: &Room,
+    runtime: &EngineRuntime,
     name: &str,
     bytes: &[u8],
     config: &AdapterConfig,
 ) -> Result<StorageEngine, SandboxError> {
-    let (engine, loader) = &*room.get()?;
+    let (engine, loader) = &*runtime.get()?;
     let loaded = loader.load(name, bytes, &[FILES])?;
     let wrong = |interface| {
         let whole = &loaded.component;
         move |error: wasmtime::Error| loader.wrong_world(name, whole, interface, &error)
     };
     let mut linker = loader.linker();
-    files::add_to_linker::<Guest, HasSelf<Guest>>(&mut linker, |guest| guest).map_err(wrong(FILES))?;
+    files::add_to_linker::<HostState, HasSelf<HostState>>(&mut linker, |state| state).map_err(wrong(FILES))?;
     let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
     let exports = wit::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
     let info = AdapterInfo { name: String::new(), version: String::new() };
     let (options, engine) = (config.options.clone(), Arc::clone(engine));
-    let deadline = Deadline::new(room.options.engine_deadline_ms);
+    let deadline = Deadline::new(runtime.options.engine_deadline_ms);
     let mut made = StorageEngine { info, options, engine, component, exports, deadline };
     let failed = |reason| SandboxError::Failed { component: name.to_owned(), reason };
     let Instance { mut store, exports } = made.instantiate(None).map_err(failed)?;
@@ -150,7 +150,7 @@ impl StorageEngine {
     pub(crate) fn open(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Running, StoreError> {
         let name = self.info.name.clone();
         let instance = self.instantiate(Some(files)).map_err(|reason| StoreError::Io(format!("{name}: {reason}")))?;
-        let mut running = Running { name, deadline: OPEN_DEADLINE, life: Ok(instance) };
+        let mut running = Running { name, deadline: OPEN_DEADLINE, instance: Ok(instance) };
         let options: Vec<_> = self.options.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let config = wit::Config {
             options: &options,
@@ -169,7 +169,7 @@ impl StartEngine for StorageEngine {
         &self.info.name
     }
 
-    fn start(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Box<dyn GuestEngine>, StoreError> {
+    fn start(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Box<dyn PluginEngine>, StoreError> {
         Ok(Box::new(self.open(files, is_new)?))
     }
 }
@@ -178,13 +178,13 @@ impl StartEngine for StorageEngine {
 pub(crate) struct Running {
     name: String,
     deadline: Deadline,
-    life: Result<Instance, StoreError>,
+    instance: Result<Instance, StoreError>,
 }
 
 impl Running {
     /// The size of the instance's linear memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.life.as_ref().map_or(0, |instance| instance.store.data().memory_bytes())
+        self.instance.as_ref().map_or(0, |instance| instance.store.data().memory_bytes())
     }
 
     /// Calls a plugin function that can return a `Failure`, and converts the failure into a `StoreError`.
@@ -192,29 +192,29 @@ impl Running {
         &mut self,
         call: impl FnOnce(&mut Instance) -> wasmtime::Result<Result<T, wit::Failure>>,
     ) -> Result<T, StoreError> {
-        self.ask(call)?.map_err(|failure| {
+        self.invoke(call)?.map_err(|failure| {
             let said = |why| format!("{}: {}", self.name, shorten(why));
             match failure {
                 wit::Failure::Full(why) => StoreError::Full(said(why)),
                 wit::Failure::Damaged(why) => StoreError::Corrupt(said(why)),
                 wit::Failure::Refused(why) => StoreError::Io(said(why)),
-                wit::Failure::Broken(why) => self.end(why),
+                wit::Failure::Broken(why) => self.poison(why),
             }
         })
     }
 
-    fn ask<T>(&mut self, call: impl FnOnce(&mut Instance) -> wasmtime::Result<T>) -> Result<T, StoreError> {
-        let instance = self.life.as_mut().map_err(|end| end.clone())?;
+    fn invoke<T>(&mut self, call: impl FnOnce(&mut Instance) -> wasmtime::Result<T>) -> Result<T, StoreError> {
+        let instance = self.instance.as_mut().map_err(|end| end.clone())?;
         self.deadline.start(&mut instance.store);
         let answer = call(instance).map_err(|error| self.deadline.explain_call(&instance.store, &error));
-        answer.map_err(|reason| self.end(reason))
+        answer.map_err(|reason| self.poison(reason))
     }
 
     /// Discards the instance, whose state is unknown after a failure. All later calls return the same fatal error.
-    fn end(&mut self, why: String) -> StoreError {
+    fn poison(&mut self, why: String) -> StoreError {
         let end = StoreError::Fatal(format!("the storage engine {} failed: {}", self.name, shorten(why)));
         tracing::error!("{end}");
-        self.life = Err(end.clone());
+        self.instance = Err(end.clone());
         end
     }
 }
@@ -224,7 +224,7 @@ fn number(table: Table) -> u8 {
     table as u8
 }
 
-impl GuestEngine for Running {
+impl PluginEngine for Running {
     fn write(&mut self, batch: &[Change]) -> Result<(), StoreError> {
         let (mut kinds, mut tables, mut rows) = (Vec::new(), Vec::new(), Rows::default());
         for change in batch {
@@ -261,21 +261,22 @@ impl GuestEngine for Running {
         let page = Page { rows: Rows { names: keys, name_ends: key_ends, values, ends }, is_last };
         // The caller resumes after the page's last key. An invalid page could make the scan loop endlessly or skip
         // keys.
-        check_page(&page, start, end).map_err(|why| self.end(why))?;
+        check_page(&page, start, end).map_err(|why| self.poison(why))?;
         Ok(page)
     }
 
     fn open_view(&mut self) -> Result<u32, StoreError> {
-        self.ask(|Instance { store, exports }| exports.call_open_view(store))
+        self.invoke(|Instance { store, exports }| exports.call_open_view(store))
     }
 
     fn close_view(&mut self, view: u32) {
         // If this call fails, the next call returns the error.
-        drop(self.ask(|Instance { store, exports }| exports.call_close_view(store, view)));
+        drop(self.invoke(|Instance { store, exports }| exports.call_close_view(store, view)));
     }
 
-    fn figures(&mut self) -> Result<(u64, f64), StoreError> {
-        let wit::Figures { entries, pressure } = self.ask(|Instance { store, exports }| exports.call_stats(store))?;
+    fn stats(&mut self) -> Result<(u64, f64), StoreError> {
+        let wit::Figures { entries, pressure } =
+            self.invoke(|Instance { store, exports }| exports.call_stats(store))?;
         let records = entries.get(usize::from(number(Table::Records))).copied();
         Ok((records.unwrap_or(0), if pressure.is_nan() { 0.0 } else { pressure.into() }))
     }
@@ -284,7 +285,7 @@ impl GuestEngine for Running {
         let (bytes, is_urgent) = match free {
             FreeSpace::Enough => (SLICE_BYTES, false),
             FreeSpace::Low => (SLICE_BYTES, true),
-            FreeSpace::Spent => (0, true),
+            FreeSpace::Exhausted => (0, true),
         };
         self.call(|Instance { store, exports }| exports.call_maintain(store, bytes, is_urgent))
     }
@@ -300,7 +301,7 @@ fn check_page(Page { rows, is_last }: &Page, start: &[u8], end: &[u8]) -> Result
     if rows.is_empty() && !is_last { Err("a page of a scan is empty and not the last one".to_owned()) } else { Ok(()) }
 }
 
-impl Guest {
+impl HostState {
     /// Returns the storage engine's directory. Traps if the plugin accesses files before `open`.
     fn directory(&self) -> wasmtime::Result<&dyn Files> {
         self.files.as_deref().ok_or_else(|| wasmtime::format_err!("it uses files before `open`"))
@@ -321,7 +322,7 @@ impl Guest {
     }
 }
 
-impl files::Host for Guest {
+impl files::Host for HostState {
     fn names(&mut self) -> wasmtime::Result<Result<Vec<String>, files::Error>> {
         self.file(|files| files.names())
     }

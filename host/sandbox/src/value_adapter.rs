@@ -6,11 +6,11 @@
 
 use crate::bindings::storage_adapter::values as wit;
 use crate::builtin;
-use crate::engine::{Deadline, Guest, SharedEngine, check_shape, shorten};
+use crate::engine::{Deadline, HostState, SharedEngine, check_shape, shorten};
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loaded, Loader};
 use crate::plan::{AdapterConfig, AdapterInfo};
-use crate::storage_engine::Room;
+use crate::storage_engine::EngineRuntime;
 use crossbeam_queue::ArrayQueue;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use rand::TryRng as _;
@@ -42,7 +42,7 @@ pub(crate) struct Adapters<'a> {
     pub(crate) loader: &'a Loader,
     pub(crate) deadline: Deadline,
     pub(crate) values_deadline: Deadline,
-    pub(crate) engines: &'a Room,
+    pub(crate) engines: &'a EngineRuntime,
 }
 
 /// Calls of an adapter since it was started.
@@ -71,7 +71,7 @@ pub struct ValueAdapter {
     random_bytes: usize,
     sees_keys: bool,
     engine: SharedEngine,
-    component: InstancePre<Guest>,
+    component: InstancePre<HostState>,
     values: wit::GuestIndices,
     deadline: Deadline,
     /// The idle instances of a built-in adapter, which is known to be stateless. Other adapters get a fresh instance
@@ -86,7 +86,7 @@ pub struct ValueAdapter {
 }
 
 struct Instance {
-    store: Store<Guest>,
+    store: Store<HostState>,
     values: wit::Guest,
 }
 
@@ -101,13 +101,13 @@ pub(crate) fn start(
     adapters: Adapters<'_>,
     info: &AdapterInfo,
     loaded: &Loaded,
-    component: InstancePre<Guest>,
+    component: InstancePre<HostState>,
     sees_keys: bool,
     config: &AdapterConfig,
 ) -> Result<ValueAdapter, SandboxError> {
     let Adapters { engine, loader, deadline, values_deadline, .. } = adapters;
     let adapter = || info.name.clone();
-    if !loader.exports(&loaded.component).iter().any(|export| INTERFACE.names(export)) {
+    if !loader.exports(&loaded.component).iter().any(|export| INTERFACE.matches(export)) {
         let sees = if sees_keys { "the keys and values" } else { "the values" };
         return Err(SandboxError::Interception { adapter: adapter(), sees, expected: INTERFACE.0 });
     }
@@ -190,11 +190,11 @@ impl ValueAdapter {
         check: impl FnOnce(&T) -> Result<(), String>,
     ) -> Result<T, AdaptError> {
         self.calls.fetch_add(1, Relaxed);
-        let answer = self.ask(call).and_then(|answer| check(&answer).map(|()| answer));
+        let answer = self.invoke(call).and_then(|answer| check(&answer).map(|()| answer));
         answer.map_err(|reason| self.failed(reason))
     }
 
-    fn ask<T>(&self, call: impl FnOnce(&mut Instance) -> wasmtime::Result<T>) -> Result<T, String> {
+    fn invoke<T>(&self, call: impl FnOnce(&mut Instance) -> wasmtime::Result<T>) -> Result<T, String> {
         let mut instance = match self.warm.as_ref().and_then(ArrayQueue::pop) {
             Some(instance) => instance,
             None => self.instantiate(self.deadline)?,

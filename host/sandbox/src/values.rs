@@ -36,7 +36,7 @@ impl Siblings {
     }
 
     /// Copies `bytes` for the plugin and charges them to the read budget. Exceeding the budget traps the call.
-    pub(crate) fn hand_over(&mut self, bytes: &Bytes) -> wasmtime::Result<Vec<u8>> {
+    pub(crate) fn metered_copy(&mut self, bytes: &Bytes) -> wasmtime::Result<Vec<u8>> {
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(|| {
             let most = self.values.bytes() as u64 * READS_MAX + SLACK_BYTES as u64;
             wasmtime::format_err!("it read more than {most} bytes of keys and values: read each value once")

@@ -1,6 +1,6 @@
 //! Tests of the native code cache: a plugin is compiled once, and a modified cache file is never used.
 
-use crate::guests::{KEEP_FIRST, resolver};
+use crate::handwritten::{KEEP_FIRST, resolver};
 use crate::modules::storage_engine;
 use crate::{conflicts, sandbox_in};
 use mks_logic::port::{Resolve, ResolverHash, Role, Verdict};
@@ -16,12 +16,12 @@ fn native_files(home: &TempDir) -> Vec<PathBuf> {
 
 /// The number of built-in resolvers.
 fn builtin() -> u64 {
-    Sandbox::builtin_code().iter().filter(|(.., role)| *role != Role::DataType).count() as u64
+    Sandbox::builtin_plugins().iter().filter(|(.., role)| *role != Role::DataType).count() as u64
 }
 
 fn work(sandbox: &Sandbox) -> (u64, u64) {
     for (_, hash) in Sandbox::builtin_resolvers() {
-        assert!(sandbox.settle(hash, &conflicts(1)).is_ok());
+        assert!(sandbox.resolve(hash, &conflicts(1)).is_ok());
     }
     let counters = sandbox.counters();
     (counters.compiled, counters.cache_hits)
@@ -70,7 +70,7 @@ fn evicting_an_inspected_storage_engine_removes_all_its_native_code() {
     let (before, engine) = (files(), storage_engine("(i32.const 256)"));
     assert!(matches!(sandbox.inspect("an engine", &engine), Ok(Plugin::Engine(_))));
     assert_eq!(files(), before + 2, "the plugin is compiled for both wasmtime engines");
-    sandbox.forget(ResolverHash(*blake3::hash(&engine).as_bytes()));
+    sandbox.evict(ResolverHash(*blake3::hash(&engine).as_bytes()));
     assert_eq!(files(), before);
 }
 
@@ -115,7 +115,7 @@ fn native_code_under_another_components_name_is_not_used() {
     let sandbox = sandbox_in(&home);
     assert!(matches!(sandbox.cache_state(), CacheState::Repaired { removed } if removed.len() == 2));
     let lww = Sandbox::builtin_resolvers()[0].1;
-    assert_eq!(sandbox.settle(lww, &conflicts(1)), Ok(vec![Verdict::Keep(1)]));
+    assert_eq!(sandbox.resolve(lww, &conflicts(1)), Ok(vec![Verdict::Keep(1)]));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests of data types: the standard plugins obey the laws, and a hostile plugin can cause only an error.
 
 use crate::modules::data_type;
-use crate::{conflicts, guests, sandbox};
+use crate::{conflicts, handwritten, sandbox};
 use bytes::Bytes;
 use mks_guest_sdk::codec::Writer;
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -31,8 +31,8 @@ fn the_standard_data_types_obey_the_laws() {
         let options = Options { cases: 100, ..Options::default() };
         let passed = check::data_type(&data_type, &[], &options).unwrap_or_else(|broken| panic!("{name}: {broken}"));
         assert!(passed.refused * 2 < passed.writes, "{name}: {passed:?}");
-        let figures = check::measure_data_type(&data_type, &[], std::time::Duration::from_millis(1));
-        assert!(figures.is_ok_and(|figures| figures.memory_bytes > 0));
+        let stats = check::measure_data_type(&data_type, &[], std::time::Duration::from_millis(1));
+        assert!(stats.is_ok_and(|stats| stats.memory_bytes > 0));
     }
 }
 
@@ -80,7 +80,7 @@ fn an_installed_data_type_is_found_by_its_hash_and_installed_once() {
 #[test]
 fn a_resolver_is_rejected_as_a_data_type_and_vice_versa() {
     let (_home, sandbox) = sandbox();
-    let error = sandbox.install_data_type("lww", guests::LWW).expect_err("a resolver");
+    let error = sandbox.install_data_type("lww", handwritten::LWW).expect_err("a resolver");
     assert!(matches!(error, SandboxError::WrongWorld { .. }), "{error}");
     let error = sandbox.install_resolver("max", STANDARD[4].1).expect_err("a data type");
     assert!(matches!(error, SandboxError::WrongWorld { .. }), "{error}");
@@ -111,7 +111,7 @@ fn built_in_data_types_are_exempt_from_the_limit_and_from_suspension() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), data_types_max: 1, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
-    let builtin = Sandbox::builtin_code().into_iter().filter(|(.., role)| *role == Role::DataType);
+    let builtin = Sandbox::builtin_plugins().into_iter().filter(|(.., role)| *role == Role::DataType);
     for (name, hash, _) in builtin {
         for _ in 0..7 {
             // These bytes are not a valid state of any built-in data type.
@@ -129,7 +129,7 @@ fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
     let (resolvers_max, data_types_max) = (0, 0);
     let options = SandboxOptions { directory: home.path().into(), resolvers_max, data_types_max, ..Default::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
-    let (resolver, data_type) = (guests::resolver("(unreachable)"), data_type("(unreachable)"));
+    let (resolver, data_type) = (handwritten::resolver("(unreachable)"), data_type("(unreachable)"));
     let [resolves, types] = [&resolver, &data_type].map(|bytes| ResolverHash(*blake3::hash(bytes).as_bytes()));
     assert!(!sandbox.has(resolves) && !sandbox.runs(types));
     for _ in 0..2 {
@@ -137,8 +137,8 @@ fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
         sandbox.install_builtin("g-counter", Role::DataType, &data_type).expect("no limit applies");
     }
     for _ in 0..7 {
-        let settled = sandbox.settle(resolves, &conflicts(1));
-        assert!(matches!(settled, Err(ResolveError::Failed(said)) if said.contains("unreachable")));
+        let resolved = sandbox.resolve(resolves, &conflicts(1));
+        assert!(matches!(resolved, Err(ResolveError::Failed(said)) if said.contains("unreachable")));
         let joined = sandbox.join(types, &["a".into(), "b".into()]);
         assert!(matches!(joined, Err(TypeError::Failed(said)) if said.contains("unreachable")));
     }
@@ -222,7 +222,7 @@ fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))
     };
     let count = |states: &[Bytes]| sandbox.view(set, states, &Bytes::from_static(b"count"));
-    let told = |items: u64| Ok(Bytes::from(items.to_string()));
+    let reply = |items: u64| Ok(Bytes::from(items.to_string()));
 
     let (mut items, mut full) = (20_000, or_set(1, 0..20_000));
     let refused = loop {
@@ -237,14 +237,14 @@ fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     // Two coordinators concurrently remove one element each.
     let remove = |element| apply(std::slice::from_ref(&full), element).expect("it gets smaller").state;
     let siblings = [remove("remove 000001"), remove("remove 000002")];
-    assert_eq!(count(&siblings), told(items - 2));
-    assert_eq!(count(&[(); 5].map(|()| full.clone())), told(items));
+    assert_eq!(count(&siblings), reply(items - 2));
+    assert_eq!(count(&[(); 5].map(|()| full.clone())), reply(items));
 
     // Three disjoint copies, as after a network partition, and their merged state.
     let apart = [full.clone(), or_set(2, items..2 * items), or_set(3, 2 * items..3 * items)];
-    assert_eq!(count(&apart), told(3 * items));
+    assert_eq!(count(&apart), reply(3 * items));
     assert!(matches!(apply(&apart, "add one more"), Err(TypeError::Refused(_))));
     let all = apply(&apart, "remove 000001").expect("it gets smaller").state;
-    assert_eq!(count(&[all.clone(), all]), told(3 * items - 1));
+    assert_eq!(count(&[all.clone(), all]), reply(3 * items - 1));
     assert!(sandbox.suspended().is_empty());
 }

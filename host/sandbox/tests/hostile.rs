@@ -1,6 +1,6 @@
 //! Tests with hostile and broken plugins: the caller gets an error, and the next call succeeds.
 
-use crate::guests::{self, KEEP_FIRST, resolver, resolver_with};
+use crate::handwritten::{self, KEEP_FIRST, resolver, resolver_with};
 use crate::{conflicts, sandbox};
 use mks_logic::port::{Columns, Resolve, ResolveError, ResolverHash, Verdict};
 use mks_sandbox::{Sandbox, SandboxError, SandboxOptions};
@@ -19,13 +19,13 @@ fn refusal(sandbox: &Sandbox, bytes: &[u8]) -> SandboxError {
 /// Installs a resolver with this body and calls it with two conflicts.
 fn ask(sandbox: &Sandbox, body: &str) -> Result<Vec<Verdict>, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver(body)).expect("it is a resolver");
-    sandbox.settle(hash, &conflicts(2))
+    sandbox.resolve(hash, &conflicts(2))
 }
 
-fn assert_lives(sandbox: &Arc<Sandbox>) {
+fn assert_still_works(sandbox: &Arc<Sandbox>) {
     assert_eq!(ask(sandbox, KEEP_FIRST), Ok(vec![Verdict::Keep(0); 2]));
     let lww = Sandbox::builtin_resolvers()[0].1;
-    assert_eq!(sandbox.settle(lww, &conflicts(2)), Ok(vec![Verdict::Keep(1); 2]));
+    assert_eq!(sandbox.resolve(lww, &conflicts(2)), Ok(vec![Verdict::Keep(1); 2]));
 }
 
 /// Asserts that two calls of a resolver with this body fail with `reason`, and that the sandbox still works.
@@ -35,16 +35,16 @@ fn assert_fails(body: &str, reason: &str) {
         let Err(ResolveError::Failed(said)) = ask(&sandbox, body) else { panic!("it must fail") };
         assert!(said.contains(reason), "`{said}` does not say `{reason}`");
     }
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
     let by_hand = &sandbox.counters().resolvers;
     assert!(by_hand.iter().any(|resolver| resolver.calls == 2 && resolver.failures == 2));
 }
 
 fn assert_nonsense(body: &str, reason: &str) {
     let (_home, sandbox) = sandbox();
-    let Err(ResolveError::Nonsense(said)) = ask(&sandbox, body) else { panic!("the output must be invalid") };
+    let Err(ResolveError::InvalidAnswer(said)) = ask(&sandbox, body) else { panic!("the output must be invalid") };
     assert!(said.contains(reason), "`{said}` does not say `{reason}`");
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -68,9 +68,9 @@ fn the_error_contains_the_panic_message_of_the_plugin() {
     let memory = "(memory (export \"memory\") 1) (data (i32.const 2000) \"\\01mks-panic\\02no rule\\0afor this\\03\")";
     let component = resolver_with("by-hand", memory, "(i32.const 16)", "(unreachable)");
     let hash = sandbox.install_resolver("by-hand.wasm", &component).expect("it is a resolver");
-    let settled = sandbox.settle(hash, &conflicts(2));
-    assert_eq!(settled, Err(ResolveError::Failed("the plugin stopped: no rule for this".into())));
-    assert_lives(&sandbox);
+    let resolved = sandbox.resolve(hash, &conflicts(2));
+    assert_eq!(resolved, Err(ResolveError::Failed("the plugin stopped: no rule for this".into())));
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn an_installed_resolver_keeps_no_state_between_calls() {
     );
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver(&body)).expect("it is a resolver");
     for _ in 0..3 {
-        assert_eq!(sandbox.settle(hash, &conflicts(2)), Ok(vec![Verdict::Keep(0); 2]));
+        assert_eq!(sandbox.resolve(hash, &conflicts(2)), Ok(vec![Verdict::Keep(0); 2]));
     }
 }
 
@@ -129,7 +129,7 @@ fn an_installed_resolver_keeps_no_state_between_calls() {
 fn the_error_for_an_unknown_resolver_contains_its_hash() {
     let (_home, sandbox) = sandbox();
     let hash = ResolverHash([7; 32]);
-    assert_eq!(sandbox.settle(hash, &conflicts(1)), Err(ResolveError::Unknown(hash)));
+    assert_eq!(sandbox.resolve(hash, &conflicts(1)), Err(ResolveError::Unknown(hash)));
 }
 
 #[test]
@@ -154,13 +154,13 @@ fn imports_are_refused_by_name() {
         let SandboxError::Import { component, import, .. } = &error else { panic!("{named}: {error}") };
         assert!(component == "evil.wasm" && import.contains(named), "{import} does not name {named}");
     }
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
 fn a_plugin_of_another_kind_is_rejected_with_its_exports() {
     let (_home, sandbox) = sandbox();
-    let SandboxError::WrongWorld { expected, found, .. } = refusal(&sandbox, guests::FJALL) else {
+    let SandboxError::WrongWorld { expected, found, .. } = refusal(&sandbox, handwritten::FJALL) else {
         panic!("no adapter")
     };
     assert_eq!(expected, "my-key-store:resolver/resolve@0.1.1");
@@ -190,25 +190,25 @@ fn bytes_that_are_not_a_component_are_rejected() {
 #[test]
 fn a_truncated_component_is_refused() {
     let (_home, sandbox) = sandbox();
-    for length in (0..guests::LWW.len()).step_by(guests::LWW.len() / 40) {
-        let error = refusal(&sandbox, &guests::LWW[..length]);
+    for length in (0..handwritten::LWW.len()).step_by(handwritten::LWW.len() / 40) {
+        let error = refusal(&sandbox, &handwritten::LWW[..length]);
         assert!(matches!(error, SandboxError::Malformed { .. } | SandboxError::WrongWorld { .. }), "{length}: {error}");
     }
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
 fn a_flipped_bit_in_a_component_never_crashes_the_sandbox() {
     let (_home, sandbox) = sandbox();
     for i in 0..24 {
-        let mut bytes = guests::LWW.to_vec();
+        let mut bytes = handwritten::LWW.to_vec();
         let at = bytes.len() * i / 24 + i;
         bytes[at] ^= 1 << (i % 8);
         if let Ok(hash) = sandbox.install_resolver("flipped.wasm", &bytes) {
-            drop(sandbox.settle(hash, &conflicts(2)));
+            drop(sandbox.resolve(hash, &conflicts(2)));
         }
     }
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_small_component_that_expands_too_much_is_rejected() {
     let text = format!("(component {inner} {})", "(instance (instantiate $b))".repeat(40));
     let error = refusal(&sandbox, &wat::parse_str(text).expect("a component"));
     assert!(matches!(&error, SandboxError::Malformed { reason, .. } if reason.contains("written out")), "{error}");
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_memory_that_starts_beyond_the_cap_is_refused() {
     let bytes = resolver_with("by-hand", "(memory (export \"memory\") 1000)", "(i32.const 16)", KEEP_FIRST);
     let error = refusal(&sandbox, &bytes).to_string();
     assert!(error.contains("memory"), "{error}");
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn resolvers_are_installed_up_to_a_limit_and_each_once() {
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let first = sandbox.install_resolver("a", &resolver(KEEP_FIRST)).expect("within the limit");
     assert_eq!(sandbox.install_resolver("a", &resolver(KEEP_FIRST)), Ok(first));
-    assert_eq!(sandbox.install_resolver("lww", guests::LWW), Ok(Sandbox::builtin_resolvers()[0].1));
+    assert_eq!(sandbox.install_resolver("lww", handwritten::LWW), Ok(Sandbox::builtin_resolvers()[0].1));
     let second = sandbox.install_resolver("b", &resolver("(unreachable)"));
     assert_eq!(second, Err(SandboxError::TooManyResolvers(1)));
 }
@@ -303,8 +303,8 @@ fn an_oversized_batch_is_rejected_before_the_plugin_is_called() {
     let options = SandboxOptions { directory: home.path().into(), batch_rows_max: 10, ..SandboxOptions::default() };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let lww = Sandbox::builtin_resolvers()[0].1;
-    assert!(sandbox.settle(lww, &conflicts(5)).is_ok());
-    assert!(matches!(sandbox.settle(lww, &conflicts(6)), Err(ResolveError::Failed(_))));
+    assert!(sandbox.resolve(lww, &conflicts(5)).is_ok());
+    assert!(matches!(sandbox.resolve(lww, &conflicts(6)), Err(ResolveError::Failed(_))));
 }
 
 #[test]
@@ -320,9 +320,9 @@ fn columns_that_contradict_each_other_are_an_error() {
     short.digests.pop();
     for columns in [beyond, backwards, short] {
         let columns: Columns = columns;
-        assert!(sandbox.settle(lww, &columns).is_err(), "{columns:?}");
+        assert!(sandbox.resolve(lww, &columns).is_err(), "{columns:?}");
     }
-    assert_lives(&sandbox);
+    assert_still_works(&sandbox);
     let failures = sandbox.counters().resolvers[0].failures;
     assert_eq!(failures, 3);
 }
@@ -338,7 +338,7 @@ fn a_slow_resolver_that_blocks_the_writer_thread_is_suspended() {
     let hash = sandbox.install_resolver("by-hand.wasm", &slow).expect("it is a resolver");
     let mut calls = 0;
     while sandbox.has(hash) {
-        assert_eq!(sandbox.settle(hash, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
+        assert_eq!(sandbox.resolve(hash, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
         calls += 1;
         assert!(calls < 100, "the slow resolver was not suspended");
     }
@@ -352,10 +352,10 @@ fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver("(unreachable)")).expect("it is a resolver");
     for _ in 0..5 {
         assert!(sandbox.has(hash) && sandbox.suspended().is_empty());
-        assert!(sandbox.settle(hash, &conflicts(1)).is_err());
+        assert!(sandbox.resolve(hash, &conflicts(1)).is_err());
     }
     let calls = |sandbox: &Sandbox| sandbox.counters().resolvers.iter().find(|r| r.hash == hash).map(|r| r.calls);
-    let Err(ResolveError::Failed(said)) = sandbox.settle(hash, &conflicts(1)) else { panic!("it is suspended") };
+    let Err(ResolveError::Failed(said)) = sandbox.resolve(hash, &conflicts(1)) else { panic!("it is suspended") };
     assert!(said.contains("suspended") && said.contains("unreachable"), "{said}");
     assert_eq!(calls(&sandbox), Some(5));
     let suspended = sandbox.suspended();
@@ -363,12 +363,12 @@ fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
     assert!(!sandbox.has(hash));
 
     sandbox.resume(hash);
-    assert!(sandbox.has(hash) && sandbox.settle(hash, &conflicts(1)).is_err());
+    assert!(sandbox.has(hash) && sandbox.resolve(hash, &conflicts(1)).is_err());
     assert_eq!(calls(&sandbox), Some(6));
     sandbox.uninstall(hash);
     assert!(!sandbox.has(hash) && sandbox.installed_resolvers().is_empty());
-    assert_eq!(sandbox.settle(hash, &conflicts(1)), Err(ResolveError::Unknown(hash)));
-    assert_lives(&sandbox);
+    assert_eq!(sandbox.resolve(hash, &conflicts(1)), Err(ResolveError::Unknown(hash)));
+    assert_still_works(&sandbox);
 }
 
 #[test]
@@ -385,14 +385,15 @@ fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
         Some((sandbox, hashes))
     };
     let (sandbox, (slow, quick)) = (1..64).find_map(open).expect("a pool of under 64 slots is enough");
-    assert_eq!(sandbox.settle(quick, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
+    assert_eq!(sandbox.resolve(quick, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
     let refused = std::thread::scope(|scope| {
-        let busy = scope.spawn(|| while matches!(sandbox.settle(slow, &conflicts(1)), Err(ResolveError::NoRoom(_))) {});
+        let busy =
+            scope.spawn(|| while matches!(sandbox.resolve(slow, &conflicts(1)), Err(ResolveError::NoSpace(_))) {});
         let mut refused = 0;
         while !busy.is_finished() {
-            match sandbox.settle(quick, &conflicts(1)) {
+            match sandbox.resolve(quick, &conflicts(1)) {
                 Ok(_) => {}
-                Err(ResolveError::NoRoom(_)) => refused += 1,
+                Err(ResolveError::NoSpace(_)) => refused += 1,
                 Err(other) => panic!("{other}"),
             }
         }

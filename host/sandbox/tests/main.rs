@@ -3,7 +3,7 @@
 mod adapters;
 mod cache;
 mod data_types;
-mod guests;
+mod handwritten;
 mod hostile;
 mod modules;
 mod rules;

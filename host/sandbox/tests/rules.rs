@@ -1,9 +1,9 @@
 //! Compares the built-in resolvers with the native rules in `mks_logic`.
 
-use crate::{conflicts, guests, sandbox};
+use crate::{conflicts, handwritten, sandbox};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::Stamp;
+use mks_logic::model::version::Timestamp;
 use mks_logic::port::{Columns, Resolve, ResolverHash, Verdict};
 use mks_sandbox::check::{self, Options};
 use mks_sandbox::{Plugin, Sandbox};
@@ -34,7 +34,7 @@ fn siblings() -> impl Strategy<Value = Siblings> {
 }
 
 /// Builds the resolver's input columns, and the timestamp and dot of each row, grouped by conflict.
-fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Stamp, Dot)>>) {
+fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Timestamp, Dot)>>) {
     let mut columns = Columns::default();
     let mut rows = Vec::new();
     for siblings in batch {
@@ -42,7 +42,7 @@ fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Stamp, Dot)>>) {
         for (&(node, incarnation, counter), &(written, size, tombstone, digest)) in siblings {
             let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
             columns.row(dot, written, size, tombstone, digest);
-            conflict.push((Stamp { written: Hlc(written), node: dot.node, tombstone, digest }, dot));
+            conflict.push((Timestamp { written: Hlc(written), node: dot.node, tombstone, digest }, dot));
         }
         columns.close();
         rows.push(conflict);
@@ -50,7 +50,7 @@ fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Stamp, Dot)>>) {
     (columns, rows)
 }
 
-fn position(rows: &[(Stamp, Dot)], kept: &(Stamp, Dot)) -> Verdict {
+fn position(rows: &[(Timestamp, Dot)], kept: &(Timestamp, Dot)) -> Verdict {
     let index = rows.iter().position(|row| row == kept).expect("one of them");
     Verdict::Keep(u32::try_from(index).expect("few rows"))
 }
@@ -60,27 +60,27 @@ proptest! {
     fn lww_keeps_the_latest_timestamp(batch in proptest::collection::vec(siblings(), 0..20)) {
         let (columns, rows) = build(&batch);
         let expected: Vec<_> = rows.iter().map(|rows| position(rows, rows.iter().max().expect("not empty"))).collect();
-        prop_assert_eq!(SHARED.1.settle(hash_of("lww"), &columns), Ok(expected));
+        prop_assert_eq!(SHARED.1.resolve(hash_of("lww"), &columns), Ok(expected));
     }
 
     #[test]
     fn keep_siblings_keeps_all(batch in proptest::collection::vec(siblings(), 0..20)) {
         let (columns, rows) = build(&batch);
-        prop_assert_eq!(SHARED.1.settle(hash_of("keep-siblings"), &columns), Ok(vec![Verdict::KeepAll; rows.len()]));
+        prop_assert_eq!(SHARED.1.resolve(hash_of("keep-siblings"), &columns), Ok(vec![Verdict::KeepAll; rows.len()]));
     }
 
     #[test]
     fn first_write_wins_keeps_the_earliest_timestamp(batch in proptest::collection::vec(siblings(), 0..20)) {
         let (columns, rows) = build(&batch);
         let expected: Vec<_> = rows.iter().map(|rows| position(rows, rows.iter().min().expect("not empty"))).collect();
-        prop_assert_eq!(SHARED.1.settle(hash_of("first-write-wins"), &columns), Ok(expected));
+        prop_assert_eq!(SHARED.1.resolve(hash_of("first-write-wins"), &columns), Ok(expected));
     }
 }
 
 #[test]
 fn every_built_in_resolver_obeys_the_laws() {
     let (_home, sandbox) = sandbox();
-    for (name, bytes) in [("lww", guests::LWW), ("longest", guests::LONGEST)] {
+    for (name, bytes) in [("lww", handwritten::LWW), ("longest", handwritten::LONGEST)] {
         let Ok(Plugin::Resolver(resolver)) = sandbox.inspect(name, bytes) else { panic!("{name} is a resolver") };
         let options = Options { cases: 300, ..Options::default() };
         let passed = check::resolver(&resolver, &[], &options).unwrap_or_else(|broken| panic!("{name}: {broken}"));
@@ -100,7 +100,7 @@ fn the_default_resolver_comes_first_and_hashes_never_repeat() {
 fn a_built_in_resolver_serves_every_batch_from_one_warm_instance() {
     let (_home, sandbox) = sandbox();
     for size in [1, 64, 5_000, 2, 0] {
-        let verdicts = sandbox.settle(hash_of("lww"), &conflicts(size)).expect("verdicts");
+        let verdicts = sandbox.resolve(hash_of("lww"), &conflicts(size)).expect("verdicts");
         assert_eq!(verdicts, vec![Verdict::Keep(1); size as usize]);
     }
     let lww = &sandbox.counters().resolvers[0];
@@ -115,7 +115,7 @@ fn threads_can_resolve_conflicts_concurrently() {
         for _ in 0..4 {
             scope.spawn(|| {
                 for _ in 0..200 {
-                    let verdicts = sandbox.settle(hash_of("lww"), &conflicts(3)).expect("verdicts");
+                    let verdicts = sandbox.resolve(hash_of("lww"), &conflicts(3)).expect("verdicts");
                     assert_eq!(verdicts, [Verdict::Keep(1); 3]);
                 }
             });

@@ -2,7 +2,7 @@
 
 use crate::modules::{storage_engine, value_adapter};
 use crate::sandbox;
-use mks_logic::port::{FileError, Files, GuestEngine, StartEngine as _, StoreError, Table};
+use mks_logic::port::{FileError, Files, PluginEngine, StartEngine as _, StoreError, Table};
 use mks_sandbox::{AdapterConfig, AdapterSource, Plugin, Sandbox, SandboxError, SandboxOptions, StorageEngine, check};
 use mks_store::{Components, Engine, OpenError, Options, open};
 use std::fs;
@@ -73,7 +73,7 @@ impl Files for NoFiles {
 }
 
 /// Opens an empty storage engine whose `get` is `body`.
-fn by_hand(body: &str) -> Box<dyn GuestEngine> {
+fn by_hand(body: &str) -> Box<dyn PluginEngine> {
     let home = tempfile::tempdir().expect("a directory");
     let directory = home.path().join("plugins");
     let sandbox = Sandbox::new(SandboxOptions { directory, engine_deadline_ms: 50, ..SandboxOptions::default() });

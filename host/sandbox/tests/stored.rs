@@ -4,7 +4,7 @@
 use crate::sandbox;
 use mks_logic::port::{Adapt, Change, Durability, Store, Table, UNREADABLE};
 use mks_sandbox::{AdapterConfig, AdapterSource, Sandbox};
-use mks_store::{Adapters, BUILT, Engine, Options, conformance, open, open_watched};
+use mks_store::{Adapters, BUILT, Engine, Options, conformance, open, open_with_progress};
 use std::cell::RefCell;
 use std::fs;
 use std::path::Path;
@@ -32,7 +32,7 @@ fn options(engine: Engine, directory: &Path) -> Options {
 }
 
 fn store(engine: Engine, directory: &Path, adapters: &Adapters) -> Arc<dyn Store> {
-    open_watched(&options(engine, directory), adapters, &mut |_| true).expect("it opens")
+    open_with_progress(&options(engine, directory), adapters, &mut |_| true).expect("it opens")
 }
 
 #[test]
@@ -101,14 +101,15 @@ fn an_encrypted_value_copied_to_another_key_is_unreadable() {
     let text = fs::read_to_string(&marker).expect("readable");
     let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
     fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).expect("writable");
-    let naked = open(&options(Engine::Fjall, directory.path())).expect("it opens");
-    let rich = naked.get(Table::Records, b"b").expect("it is read").expect("it is there");
-    naked
+    let raw_store = open(&options(Engine::Fjall, directory.path())).expect("it opens");
+    let rich = raw_store.get(Table::Records, b"b").expect("it is read").expect("it is there");
+    raw_store
         .apply(vec![Change::Put { table: Table::Records, key: "a".into(), value: rich }], Durability::Sync)
         .expect("done");
-    drop(naked);
+    drop(raw_store);
     fs::write(&marker, text).expect("writable");
-    let store = open_watched(&options(Engine::Fjall, directory.path()), &adapters, &mut |_| true).expect("it opens");
+    let store =
+        open_with_progress(&options(Engine::Fjall, directory.path()), &adapters, &mut |_| true).expect("it opens");
     let value = |key: &[u8]| store.get(Table::Records, key).expect("it is read").expect("it is there");
     assert_eq!((value(b"a")[0], &value(b"b")[..]), (UNREADABLE, &b"rich"[..]));
 }

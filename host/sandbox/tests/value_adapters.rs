@@ -1,6 +1,6 @@
 //! Tests of value adapters: the built-in adapters, and plugins that return invalid output.
 
-use crate::guests::FJALL;
+use crate::handwritten::FJALL;
 use crate::modules::{STORAGE_ADAPTER, STORAGE_ADAPTER_0_1_0, storage_adapter, value_adapter};
 use crate::{sandbox, sandbox_in};
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
@@ -132,7 +132,7 @@ fn an_adapter_that_names_no_engine_gives_no_plan() {
 }
 
 /// A `pack` or `unpack` body that returns its input columns unchanged.
-const AS_IT_IS: &str = "
+const IDENTITY: &str = "
     (i32.store (i32.const 64) (local.get $values)) (i32.store (i32.const 68) (local.get $values_bytes))
     (i32.store (i32.const 72) (local.get $ends)) (i32.store (i32.const 76) (local.get $rows))
     (i32.store (i32.const 80) (i32.const 32768)) (i32.store (i32.const 84) (local.get $rows))
@@ -140,7 +140,7 @@ const AS_IT_IS: &str = "
 
 #[test]
 fn a_third_party_adapter_can_intercept_values() {
-    let (_home, _sandbox, opened) = by_hand(AS_IT_IS, AS_IT_IS).expect("an adapter");
+    let (_home, _sandbox, opened) = by_hand(IDENTITY, IDENTITY).expect("an adapter");
     let adapter = opened.values.expect("it sees values");
     assert_eq!((adapter.form(), opened.plan.is_some()), ("by-hand as-is/1", false));
     let mut some = rows(&[("a", b"one"), ("b", b"two")]);
@@ -151,7 +151,7 @@ fn a_third_party_adapter_can_intercept_values() {
 
 #[test]
 fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
-    let with = |change: &str| AS_IT_IS.replacen("\n    (i32.const 64)", &format!("\n    {change} (i32.const 64)"), 1);
+    let with = |change: &str| IDENTITY.replacen("\n    (i32.const 64)", &format!("\n    {change} (i32.const 64)"), 1);
     let fewer = with("(i32.store (i32.const 76) (i32.const 1))");
     let more = with("(i32.store (i32.const 72) (i32.const 40000)) (i32.store (i32.const 76) (i32.const 9))");
     let overlap = with("(i32.store (local.get $ends) (i32.const 7))");
@@ -173,7 +173,7 @@ fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
         (beyond, ""),
     ];
     for (body, words) in bodies {
-        let (_home, _sandbox, opened) = by_hand(body, AS_IT_IS).expect("an adapter");
+        let (_home, _sandbox, opened) = by_hand(body, IDENTITY).expect("an adapter");
         let adapter = opened.values.expect("it sees values");
         let some = rows(&[("a", b"one"), ("b", b"two")]);
         let began = Instant::now();
@@ -185,7 +185,7 @@ fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
         assert_eq!(adapter.counters().failures, 1);
     }
     let outcomes = with("(i32.store (i32.const 84) (i32.const 3))");
-    let (_home, _sandbox, opened) = by_hand(AS_IT_IS, &outcomes).expect("an adapter");
+    let (_home, _sandbox, opened) = by_hand(IDENTITY, &outcomes).expect("an adapter");
     let adapter = opened.values.expect("it sees values");
     let error = adapter.unpack(&mut rows(&[("a", b"one"), ("b", b"two")])).expect_err("no answer");
     assert!(error.reason.contains("3 outcomes for 2 rows"), "{error}");
@@ -199,8 +199,8 @@ fn the_built_in_adapters_obey_the_laws() {
         let passed = check::adapter(&*adapter, &config.secrets, &[], &Options { cases: 100, ..Options::default() });
         let passed = passed.unwrap_or_else(|broken| panic!("{source:?}: {broken}"));
         assert!(passed.cases == 100 && passed.writes >= 200, "{passed:?}");
-        let figures = check::measure_adapter(&adapter, &[], Duration::from_millis(1)).expect("it answers");
-        assert!(figures.memory_bytes > 0 && figures.calls.len() == 2, "{figures:?}");
+        let stats = check::measure_adapter(&adapter, &[], Duration::from_millis(1)).expect("it answers");
+        assert!(stats.memory_bytes > 0 && stats.calls.len() == 2, "{stats:?}");
     }
 }
 
@@ -232,12 +232,12 @@ fn the_check_detects_lost_values_missed_tampering_and_leaked_secrets() {
         found
     };
     assert_eq!(broken(|rows| rows.values.fill(0), &[]).law, Law::Value);
-    let as_it_is: fn(&mut Rows) = |_| ();
+    let identity: fn(&mut Rows) = |_| ();
     assert!(
-        check::adapter(&Wrong(as_it_is), &[], &[], &Options { cases: 100, ..Options::default() }).is_ok(),
+        check::adapter(&Wrong(identity), &[], &[], &Options { cases: 100, ..Options::default() }).is_ok(),
         "it has no secret"
     );
-    let open = broken(as_it_is, &secrets);
+    let open = broken(identity, &secrets);
     assert!(open.law == Law::Seal && open.reason.contains("changed"), "{open}");
     let shows = broken(
         |rows| {

@@ -23,9 +23,9 @@ fn values(values: &[&str]) -> Values {
 }
 
 /// Resolves one conflict between the values "one" and "two", with a resolver whose `by-value` is `body`.
-fn settle(sandbox: &Sandbox, body: &str) -> Result<Outcome, ResolveError> {
+fn resolve(sandbox: &Sandbox, body: &str) -> Result<Outcome, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &value_resolver(body)).expect("it is a resolver");
-    sandbox.settle_by_value(hash, &conflicts(1), values(&["one", "two"]))
+    sandbox.resolve_by_value(hash, &conflicts(1), values(&["one", "two"]))
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_resolver_built_for_the_first_contract_still_loads_and_runs() {
     let (_home, sandbox) = sandbox();
     let old = modules::resolver(RESOLVER_0_1_0, "0.1.0", ANSWERS);
     let hash = sandbox.install_resolver("old.wasm", &old).expect("built against 0.1.0");
-    assert_eq!(sandbox.settle(hash, &conflicts(2)), Ok(vec![Verdict::Keep(0); 2]));
+    assert_eq!(sandbox.resolve(hash, &conflicts(2)), Ok(vec![Verdict::Keep(0); 2]));
     assert_eq!(sandbox.resolver_moment(hash), Some(Moment::AtWrite));
 }
 
@@ -53,10 +53,10 @@ fn an_unsupported_contract_version_is_rejected_with_versions_and_advice() {
 #[test]
 fn by_value_verdicts_are_returned_unchanged() {
     let (_home, sandbox) = sandbox();
-    assert_eq!(settle(&sandbox, &verdict(0, "(i32.const 1)", 0)), Ok(Outcome::Keep(1)));
-    assert_eq!(settle(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
+    assert_eq!(resolve(&sandbox, &verdict(0, "(i32.const 1)", 0)), Ok(Outcome::Keep(1)));
+    assert_eq!(resolve(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
     let both = format!("(i32.store (i32.const 84) (i32.const 1)) {}", verdict(1, "(i32.const 80)", 2));
-    assert_eq!(settle(&sandbox, &both), Ok(Outcome::KeepSome(vec![0, 1])));
+    assert_eq!(resolve(&sandbox, &both), Ok(Outcome::KeepSome(vec![0, 1])));
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn values_and_the_key_can_be_read_whole_and_in_pieces() {
         ("(call $key (i32.const 80))", "key"),
         ("(call $read (i32.const 0) (i32.const 0) (i32.const 99) (i32.const 80))", "one"),
     ] {
-        let outcome = settle(&sandbox, &format!("{read} {merged}"));
+        let outcome = resolve(&sandbox, &format!("{read} {merged}"));
         assert_eq!(outcome, Ok(Outcome::Merged(expected.into())), "{read}");
     }
     let end = "(call $read (i32.const 0) (i32.const 2) (i32.const -1) (i32.const 80))";
-    let outcome = settle(&sandbox, &format!("{end} {}", verdict(3, "(i32.load (i32.const 80))", 1)));
+    let outcome = resolve(&sandbox, &format!("{end} {}", verdict(3, "(i32.load (i32.const 80))", 1)));
     assert_eq!(outcome, Ok(Outcome::Merged(b"e".to_vec())));
 }
 
@@ -88,10 +88,10 @@ fn verdicts_with_invalid_rows_or_an_oversized_value_are_rejected() {
         descending,
         verdict(3, "(i32.const 0)", 6 + (64 << 10) + 1),
     ] {
-        let outcome = settle(&sandbox, &body);
-        assert!(matches!(outcome, Err(ResolveError::Nonsense(_))), "{body}: {outcome:?}");
+        let outcome = resolve(&sandbox, &body);
+        assert!(matches!(outcome, Err(ResolveError::InvalidAnswer(_))), "{body}: {outcome:?}");
     }
-    assert!(matches!(settle(&sandbox, &verdict(3, "(i32.const 0)", 6 + (64 << 10))), Ok(Outcome::Merged(_))));
+    assert!(matches!(resolve(&sandbox, &verdict(3, "(i32.const 0)", 6 + (64 << 10))), Ok(Outcome::Merged(_))));
 }
 
 #[test]
@@ -107,16 +107,16 @@ fn a_failed_by_value_call_returns_the_reason() {
         ("(loop (call $value (i32.const 0) (i32.const 80)) (br 0)) (unreachable)", ""),
         ("(i32.const 0x7ffffff0)", ""),
     ] {
-        let Err(ResolveError::Failed(reason)) = settle(&sandbox, body) else { panic!("{body} must fail") };
+        let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };
         assert!(reason.contains(said), "`{reason}` does not say `{said}`");
     }
     // Reads are metered. Otherwise a plugin that reuses one buffer could make the host copy data until the deadline.
     let reads = "(loop (call $read (i32.const 0) (i32.const 0) (i32.const 2000) (i32.const 80))
         (global.set $next (i32.const 65536)) (br 0)) (unreachable)";
     let hash = sandbox.install_resolver("reader.wasm", &value_resolver(reads)).expect("a resolver");
-    let outcome = sandbox.settle_by_value(hash, &conflicts(1), values(&[&long, &long]));
+    let outcome = sandbox.resolve_by_value(hash, &conflicts(1), values(&[&long, &long]));
     assert!(matches!(&outcome, Err(ResolveError::Failed(said)) if said.contains("145536 bytes")), "{outcome:?}");
-    assert_eq!(settle(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
+    assert_eq!(resolve(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
 }
 
 #[test]
@@ -125,19 +125,22 @@ fn values_can_only_be_read_during_by_value() {
     let peeks = format!("(call $key (i32.const 80)) {ANSWERS}");
     let component = value_resolver_with(&peeks, &verdict(2, "(i32.const 0)", 0));
     let hash = sandbox.install_resolver("peeks.wasm", &component).expect("a resolver");
-    let settled = sandbox.settle(hash, &conflicts(1));
-    assert!(matches!(&settled, Err(ResolveError::Failed(said)) if said.contains("outside of by-value")), "{settled:?}");
+    let resolved = sandbox.resolve(hash, &conflicts(1));
+    assert!(
+        matches!(&resolved, Err(ResolveError::Failed(said)) if said.contains("outside of by-value")),
+        "{resolved:?}"
+    );
 }
 
 #[test]
 fn a_request_for_values_keeps_all_versions_if_only_metadata_is_given() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("cart-merge", CART).expect("a resolver");
-    assert_eq!(sandbox.settle(hash, &conflicts(3)), Ok(vec![Verdict::KeepAll; 3]));
-    let mismatch = sandbox.settle_by_value(hash, &conflicts(1), values(&["1 milk"]));
+    assert_eq!(sandbox.resolve(hash, &conflicts(3)), Ok(vec![Verdict::KeepAll; 3]));
+    let mismatch = sandbox.resolve_by_value(hash, &conflicts(1), values(&["1 milk"]));
     assert!(matches!(mismatch, Err(ResolveError::Failed(_))));
     let lww = Sandbox::builtin_resolvers()[0].1;
-    assert!(matches!(sandbox.settle_by_value(lww, &conflicts(1), values(&["a", "b"])), Err(ResolveError::Failed(_))));
+    assert!(matches!(sandbox.resolve_by_value(lww, &conflicts(1), values(&["a", "b"])), Err(ResolveError::Failed(_))));
 }
 
 #[test]
@@ -145,7 +148,7 @@ fn cart_merge_merges_at_read_and_obeys_the_laws() {
     let (_home, sandbox) = sandbox();
     let hash = sandbox.install_resolver("cart-merge", CART).expect("a resolver");
     assert_eq!(sandbox.resolver_moment(hash), Some(Moment::AtRead));
-    let merged = sandbox.settle_by_value(hash, &conflicts(1), values(&["1 milk\n2 tea", "3 milk"]));
+    let merged = sandbox.resolve_by_value(hash, &conflicts(1), values(&["1 milk\n2 tea", "3 milk"]));
     assert_eq!(merged, Ok(Outcome::Merged(b"3 milk\n2 tea\n".to_vec())));
     let Ok(Plugin::Resolver(resolver)) = sandbox.inspect("cart-merge", CART) else { panic!("a resolver") };
     let passed = check::resolver(&resolver, &[], &Options { cases: 300, ..Options::default() });
@@ -171,9 +174,9 @@ fn merge_of(sandbox: &Sandbox, hash: ResolverHash, key: &str, all: &[&str]) -> R
 #[test]
 fn the_built_in_cart_merge_merges_siblings_for_readers() {
     let (_home, sandbox) = sandbox();
-    let all = Sandbox::builtin_code();
+    let all = Sandbox::builtin_plugins();
     let (_, hash, role) = all.iter().find(|(name, ..)| *name == "cart-merge").expect("it is part of every node");
-    assert_eq!((role, sandbox.has(*hash)), (&Role::Merger, true));
+    assert_eq!((role, sandbox.has(*hash)), (&Role::ReadMerger, true));
     let cart = merge(&sandbox, *hash, &["1 milk", "2 tea", "3 milk"]);
     assert_eq!(cart, Ok(Merged::Value("3 milk\n2 tea\n".into())));
     assert_eq!(merge(&sandbox, *hash, &["1 milk", "no cart"]), Ok(Merged::Kept(vec![0, 1])));

@@ -4,9 +4,11 @@
 //! `cargo bench -p mks-store --bench sums`
 
 use bytes::Bytes;
-use mks_logic::index::digest::{Buckets, Contributions, Delta, DigestTable, Digests, HoldsDigests, Range, Sums};
-use mks_logic::index::dots::Mints;
-use mks_logic::index::metadata::{Fingerprint, Outline, OutlineTable};
+use mks_logic::index::digest::{
+    BucketDigests, Buckets, Contributions, Delta, DigestTable, Digests, HoldsDigests, Range,
+};
+use mks_logic::index::dots::DotAllocator;
+use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::time::Hlc;
@@ -17,7 +19,7 @@ use mks_logic::port::{
 };
 use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::message::WriteOutcome;
-use mks_logic::replica::{Outlines, Ports, absorb};
+use mks_logic::replica::{MetaCache, Ports, merge_writes};
 use mks_store::{BUILT, Engine, Options, open};
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,9 +38,9 @@ const GROUPS_PER_ROUND: u64 = 600;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The baseline, which maintains no digests.
-struct Nothing;
+struct NoDigests;
 
-impl Digests for Nothing {
+impl Digests for NoDigests {
     fn copies(&self, _: KeyspaceId) -> Option<u8> {
         Some(3)
     }
@@ -47,13 +49,13 @@ impl Digests for Nothing {
         Batch::new()
     }
 
-    fn settle(&self, _: bool) {}
+    fn finish(&self, _: bool) {}
 
-    fn sums(&self, _: Range) -> Option<Sums> {
+    fn bucket_digests(&self, _: Range) -> Option<BucketDigests> {
         None
     }
 
-    fn correct(&self, _: PartitionId, _: u16, _: &BTreeMap<(KeyspaceId, Epoch), u128>) -> Vec<Delta> {
+    fn corrections(&self, _: PartitionId, _: u16, _: &BTreeMap<(KeyspaceId, Epoch), u128>) -> Vec<Delta> {
         Vec::new()
     }
 
@@ -61,7 +63,7 @@ impl Digests for Nothing {
         Vec::new()
     }
 
-    fn filled(&self, _: PartitionId, _: KeyspaceId, _: u16) -> Option<u16> {
+    fn first_filled(&self, _: PartitionId, _: KeyspaceId, _: u16) -> Option<u16> {
         None
     }
 
@@ -75,19 +77,19 @@ impl Digests for Nothing {
 }
 
 /// Maintains digests as a node does.
-struct Kept(Mutex<DigestTable>);
+struct NodeDigests(Mutex<DigestTable>);
 
-impl HoldsDigests for Kept {
+impl HoldsDigests for NodeDigests {
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 /// A cache of record metadata, with the same size as a node's.
-struct Remembered(Mutex<OutlineTable>);
+struct CachedMeta(Mutex<MetaTable>);
 
-impl Remembered {
-    fn table<T>(&self, ask: impl FnOnce(&mut OutlineTable) -> T) -> T {
+impl CachedMeta {
+    fn table<T>(&self, ask: impl FnOnce(&mut MetaTable) -> T) -> T {
         ask(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -96,13 +98,13 @@ fn fingerprint(key: &[u8]) -> Fingerprint {
     Fingerprint::of(&[0; 16], key)
 }
 
-impl Outlines for Remembered {
-    fn get(&self, key: &[u8]) -> Option<Outline> {
+impl MetaCache for CachedMeta {
+    fn get(&self, key: &[u8]) -> Option<RecordMeta> {
         self.table(|table| table.get(fingerprint(key)))
     }
 
-    fn put(&self, key: &[u8], outline: Outline) {
-        self.table(|table| table.put(fingerprint(key), outline));
+    fn put(&self, key: &[u8], meta: RecordMeta) {
+        self.table(|table| table.put(fingerprint(key), meta));
     }
 
     fn forget(&self, key: &[u8]) {
@@ -110,15 +112,15 @@ impl Outlines for Remembered {
     }
 
     fn clear(&self) {
-        self.table(OutlineTable::clear);
+        self.table(MetaTable::clear);
     }
 }
 
 /// A resolver that keeps the last row. That equals last write wins, because the writes arrive in timestamp order.
-struct Last;
+struct LastWins;
 
-impl Resolve for Last {
-    fn settle(&self, _: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+impl Resolve for LastWins {
+    fn resolve(&self, _: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         Ok((0..conflicts.len()).map(|i| Verdict::Keep(conflicts.rows(i).len() as u32 - 1)).collect())
     }
 
@@ -131,7 +133,7 @@ impl Resolve for Last {
     }
 }
 
-impl DataTypes for Last {
+impl DataTypes for LastWins {
     fn apply(&self, _: ResolverHash, _: (Dot, Hlc), _: &[Bytes], _: &Bytes) -> Result<NewState, TypeError> {
         Err(TypeError::Failed("there are none".into()))
     }
@@ -164,18 +166,18 @@ fn write(n: u64) -> WriteJob {
     };
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
     let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver };
-    let (past, durability) = (Context::default(), Durability::Os);
+    let (superseded, durability) = (Context::default(), Durability::Os);
     WriteJob {
         job: JobId(n),
         key,
         version,
-        past,
-        mint: None,
+        superseded,
+        allocate_dot: None,
         fresh: true,
         durability,
         policy,
         replaces: false,
-        beside: Vec::new(),
+        required_dots: Vec::new(),
         apply: None,
         receipt: None,
     }
@@ -185,38 +187,39 @@ fn write(n: u64) -> WriteJob {
 struct Side {
     store: Arc<dyn Store>,
     digests: Box<dyn Digests>,
-    outlines: Remembered,
+    meta_cache: CachedMeta,
     /// Seconds of wall time and of CPU per round, engine threads included.
     rounds: Vec<(f64, f64)>,
     _directory: tempfile::TempDir,
 }
 
 impl Side {
-    fn new(engine: Engine, keeps: bool) -> Self {
+    fn new(engine: Engine, has_digests: bool) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let options = Options { directory: directory.path().to_owned(), engine, ..Options::default() };
         let store = open(&options).expect("a fresh directory opens");
-        let digests: Box<dyn Digests> = if keeps {
-            Box::new(Kept(Mutex::new(DigestTable::open(&*store, [(KEYSPACE, 3)]).expect("a fresh store reads"))))
+        let digests: Box<dyn Digests> = if has_digests {
+            Box::new(NodeDigests(Mutex::new(DigestTable::open(&*store, [(KEYSPACE, 3)]).expect("a fresh store reads"))))
         } else {
-            Box::new(Nothing)
+            Box::new(NoDigests)
         };
-        let outlines = Remembered(Mutex::new(OutlineTable::new(32 << 20)));
-        Self { store, digests, outlines, rounds: Vec::new(), _directory: directory }
+        let meta_cache = CachedMeta(Mutex::new(MetaTable::new(32 << 20)));
+        Self { store, digests, meta_cache, rounds: Vec::new(), _directory: directory }
     }
 
     fn round(&mut self, from: u64) {
         let groups: Vec<Vec<WriteJob>> =
             (0..GROUPS_PER_ROUND).map(|g| (0..GROUP).map(|i| write(from + g * GROUP + i)).collect()).collect();
-        let (store, digests, outlines) = (&*self.store, &*self.digests, &self.outlines);
-        let mints = Mints::default();
-        let (resolve, partition_bits) = (&Last, PARTITION_BITS);
-        let ports = Ports { store, outlines, digests, mints: &mints, resolve, types: &Last, partition_bits };
+        let (store, digests, meta_cache) = (&*self.store, &*self.digests, &self.meta_cache);
+        let dot_allocators = DotAllocator::default();
+        let (resolve, partition_bits) = (&LastWins, PARTITION_BITS);
+        let ports =
+            Ports { store, meta_cache, digests, dots: &dot_allocators, resolve, types: &LastWins, partition_bits };
         let (wall, cpu) = (Instant::now(), cpu_seconds());
         for group in &groups {
-            let (outcomes, _) = absorb(ports, group);
+            let (outcomes, _) = merge_writes(ports, group);
             assert!(
-                outcomes.iter().all(|outcome| *outcome == WriteOutcome::Held),
+                outcomes.iter().all(|outcome| *outcome == WriteOutcome::Stored),
                 "each write supersedes the previous one"
             );
         }

@@ -136,7 +136,7 @@ impl Chain {
             if page.add(key, value) {
                 return ControlFlow::Continue(());
             }
-            self.show(table, page.turn(), visit).unwrap_or_else(|error| {
+            self.visit_page(table, page.take(), visit).unwrap_or_else(|error| {
                 failed = Some(error);
                 ControlFlow::Break(())
             })
@@ -144,7 +144,7 @@ impl Chain {
         if let Some(error) = failed {
             return Err(error);
         }
-        match self.show(table, page.turn(), visit)? {
+        match self.visit_page(table, page.take(), visit)? {
             ControlFlow::Continue(()) => scanned,
             ControlFlow::Break(()) => Ok(()),
         }
@@ -152,7 +152,7 @@ impl Chain {
 
     /// Unpacks a page of stored entries and passes them to `visit`. Returns `Break` if the visitor has stopped the
     /// scan.
-    fn show(
+    fn visit_page(
         &self,
         table: Table,
         page: Vec<(Vec<u8>, Vec<u8>)>,
@@ -378,7 +378,7 @@ impl Page {
         self.entries.len() < self.rows_max && self.bytes < CALL_BYTES
     }
 
-    fn turn(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
+    fn take(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
         self.bytes = 0;
         self.rows_max = (self.rows_max * 2).min(PAGE_ROWS_MAX);
         mem::take(&mut self.entries)

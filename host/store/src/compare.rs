@@ -12,47 +12,47 @@ pub struct Difference {
     pub table: Table,
     /// The key as the engines store it.
     pub key: Vec<u8>,
-    pub how: How,
+    pub kind: DifferenceKind,
 }
 
 /// How an entry differs between the primary store and its shadow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum DifferenceKind {
     /// Only the primary store has the key.
     Missing,
     /// Only the shadow has the key.
     Extra,
     /// Both stores have the key, with different values.
-    Other,
+    Value,
 }
 
-impl How {
+impl DifferenceKind {
     /// The description in human-readable and JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Missing => "missing in the shadow",
             Self::Extra => "only in the shadow",
-            Self::Other => "another value",
+            Self::Value => "another value",
         }
     }
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.table.name(), self.key.escape_ascii(), self.how.name())
+        write!(f, "{} {}: {}", self.table.name(), self.key.escape_ascii(), self.kind.name())
     }
 }
 
 /// The position of a scan through all tables.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct Cursor {
     table: usize,
     /// The first key of the next page.
     start: Vec<u8>,
 }
 
-impl Place {
+impl Cursor {
     /// The table of the next page, or `None` after the last table.
     pub(crate) fn table(&self) -> Option<Table> {
         Table::ALL.get(self.table).copied()
@@ -63,7 +63,7 @@ impl Place {
     }
 
     /// Moves the cursor to just after the key `last`. With `None`, moves it to the start of the next table.
-    pub(crate) fn go_behind(&mut self, last: Option<&[u8]>) {
+    pub(crate) fn advance(&mut self, last: Option<&[u8]>) {
         self.start.clear();
         match last {
             Some(last) => {
@@ -123,13 +123,13 @@ pub(crate) struct Compared {
 pub(crate) fn compare(
     store: &dyn Read,
     shadow: &dyn Read,
-    place: &mut Place,
+    cursor: &mut Cursor,
     bytes_max: u64,
 ) -> Result<Compared, (Side, StoreError)> {
     let mut compared = Compared::default();
-    let Some(table) = place.table() else { return Ok(compared) };
-    let ours = page(store, table, place.start(), bytes_max).map_err(|e| (Side::Store, e))?;
-    let theirs = page(shadow, table, place.start(), bytes_max).map_err(|e| (Side::Shadow, e))?;
+    let Some(table) = cursor.table() else { return Ok(compared) };
+    let ours = page(store, table, cursor.start(), bytes_max).map_err(|e| (Side::Store, e))?;
+    let theirs = page(shadow, table, cursor.start(), bytes_max).map_err(|e| (Side::Shadow, e))?;
     // Compare only up to the end of the shorter page. Beyond that key, one of the stores has not been read yet.
     let last = ours.last.iter().chain(&theirs.last).min().cloned();
     let seen = |(key, _): &(Bytes, Bytes)| last.as_ref().is_none_or(|last| key <= last);
@@ -145,16 +145,16 @@ pub(crate) fn compare(
         compared.entries += 1;
         let our = if order.is_le() { ours.next() } else { None };
         let their = if order.is_ge() { theirs.next() } else { None };
-        let how = match (&our, &their) {
+        let kind = match (&our, &their) {
             (Some((_, our)), Some((_, their))) if our == their => continue,
-            (Some(_), Some(_)) => How::Other,
-            (Some(_), None) => How::Missing,
-            (None, _) => How::Extra,
+            (Some(_), Some(_)) => DifferenceKind::Value,
+            (Some(_), None) => DifferenceKind::Missing,
+            (None, _) => DifferenceKind::Extra,
         };
         let key = our.or(their).map_or_else(Vec::new, |(key, _)| key.to_vec());
-        compared.differing.push(Difference { table, key, how });
+        compared.differing.push(Difference { table, key, kind });
     }
-    place.go_behind(last.as_deref());
+    cursor.advance(last.as_deref());
     Ok(compared)
 }
 
@@ -188,18 +188,18 @@ mod tests {
             (Log, "m", "1"),
         ]);
         let expected = [
-            (Records, "aa", How::Extra),
-            (Records, "b", How::Missing),
-            (Records, "c", How::Other),
-            (Log, "l", How::Extra),
-            (Log, "m", How::Extra),
-            (Digests, "z", How::Missing),
+            (Records, "aa", DifferenceKind::Extra),
+            (Records, "b", DifferenceKind::Missing),
+            (Records, "c", DifferenceKind::Value),
+            (Log, "l", DifferenceKind::Extra),
+            (Log, "m", DifferenceKind::Extra),
+            (Digests, "z", DifferenceKind::Missing),
         ];
-        let expected = expected.map(|(table, key, how)| Difference { table, key: key.into(), how });
+        let expected = expected.map(|(table, key, kind)| Difference { table, key: key.into(), kind });
         for bytes_max in 1..20 {
-            let (mut place, mut entries, mut differing) = (Place::default(), 0, Vec::new());
-            while place.table().is_some() {
-                let compared = compare(&store, &shadow, &mut place, bytes_max).expect("memory can be read");
+            let (mut cursor, mut entries, mut differing) = (Cursor::default(), 0, Vec::new());
+            while cursor.table().is_some() {
+                let compared = compare(&store, &shadow, &mut cursor, bytes_max).expect("memory can be read");
                 entries += compared.entries;
                 differing.extend(compared.differing);
             }

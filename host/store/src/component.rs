@@ -13,14 +13,14 @@
 
 mod directory;
 
-use crate::engine::{self, Birth, Engine};
+use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
 use crate::files;
 use crate::mutex::lock;
-use crate::room::Room;
+use crate::space::SpaceMonitor;
 use bytes::Bytes;
 use directory::Directory;
-use mks_logic::port::{Batch, GuestEngine, Page, Read, StartEngine, StoreError, Table, Visit};
+use mks_logic::port::{Batch, Page, PluginEngine, Read, StartEngine, StoreError, Table, Visit};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,82 +28,83 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Pause before the next maintenance call when the plugin has no work left (`EVERY`), and after an error (`RETRY`).
+/// Pause before the next maintenance call when the plugin has no work left (`SUMMARY_PERIOD`), and after an error (`RETRY`).
 const MAINTAIN_EVERY: Duration = Duration::from_millis(100);
-const MAINTAIN_AGAIN: Duration = Duration::from_secs(60);
+const MAINTAIN_RETRY: Duration = Duration::from_secs(60);
 
 /// A storage engine that runs as a plugin in the sandbox.
 pub(crate) struct Component {
     name: &'static str,
     directory: PathBuf,
     shared: Arc<Shared>,
-    keeper: Option<JoinHandle<()>>,
+    maintenance: Option<JoinHandle<()>>,
     failure: Failure,
 }
 
 struct Shared {
-    guest: Mutex<Box<dyn GuestEngine>>,
+    plugin: Mutex<Box<dyn PluginEngine>>,
     files: Arc<Directory>,
     /// The record count and the pressure that the plugin last reported. `pressure` holds the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
-    closes: Mutex<bool>,
+    is_closed: Mutex<bool>,
     closing: Condvar,
 }
 
 impl Component {
     /// Starts a plugin instance on `directory`. With [`OpenMode::Create`], the directory is created first.
     pub(crate) fn open(
-        (name, code): (&'static str, &dyn StartEngine),
-        (directory, birth): (&Path, Birth),
+        (name, factory): (&'static str, &dyn StartEngine),
+        (directory, mode): (&Path, OpenMode),
         reserve_bytes: u64,
     ) -> Result<Self, StoreError> {
         let unusable = |e: std::io::Error| StoreError::Io(format!("{}: {e}", directory.display()));
-        if birth == Birth::New {
+        if mode == OpenMode::Create {
             fs::create_dir(directory).map_err(unusable)?;
         } else if !directory.is_dir() {
             return Err(StoreError::Corrupt("the engine's directory is missing".into()));
         }
         let files = Arc::new(Directory::open(directory).map_err(unusable)?);
-        let guest = code.start(Arc::clone(&files) as _, birth == Birth::New)?;
+        let plugin = factory.start(Arc::clone(&files) as _, mode == OpenMode::Create)?;
         let shared = Arc::new(Shared {
-            guest: Mutex::new(guest),
+            plugin: Mutex::new(plugin),
             files,
             records: AtomicU64::new(0),
             pressure: AtomicU64::new(0),
-            closes: Mutex::new(false),
+            is_closed: Mutex::new(false),
             closing: Condvar::new(),
         });
-        shared.ask(|_| Ok(()))?;
+        shared.mutate(|_| Ok(()))?;
         let failure = Failure::default();
-        let keeper = failure.spawn("maintain", {
-            let (shared, room) = (Arc::clone(&shared), Room::new(directory.to_owned(), reserve_bytes));
-            move || keep(name, &shared, &room)
+        let maintenance = failure.spawn("maintain", {
+            let (shared, space) = (Arc::clone(&shared), SpaceMonitor::new(directory.to_owned(), reserve_bytes));
+            move || run_maintenance(name, &shared, &space)
         });
-        let keeper = keeper.map_err(|e| StoreError::Io(format!("its maintenance thread can't be started: {e}")))?;
-        Ok(Self { name, directory: directory.to_owned(), shared, keeper: Some(keeper), failure })
+        let maintenance =
+            maintenance.map_err(|e| StoreError::Io(format!("its maintenance thread can't be started: {e}")))?;
+        Ok(Self { name, directory: directory.to_owned(), shared, maintenance: Some(maintenance), failure })
     }
 }
 
 impl Drop for Component {
     fn drop(&mut self) {
-        *lock(&self.shared.closes) = true;
+        *lock(&self.shared.is_closed) = true;
         self.shared.closing.notify_all();
-        drop(self.keeper.take().map(JoinHandle::join));
+        drop(self.maintenance.take().map(JoinHandle::join));
     }
 }
 
 /// Calls the plugin's maintenance function in a loop, until the store is closed or the engine has failed.
-fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
+fn run_maintenance(name: &str, shared: &Shared, space: &SpaceMonitor) -> Result<(), StoreError> {
     let mut pause = MAINTAIN_EVERY;
     loop {
-        let closes = lock(&shared.closes);
-        let waited = shared.closing.wait_timeout_while(closes, pause, |closes| !*closes);
+        let is_closed = lock(&shared.is_closed);
+        let waited = shared.closing.wait_timeout_while(is_closed, pause, |is_closed| !*is_closed);
         if *waited.unwrap_or_else(PoisonError::into_inner).0 {
             return Ok(());
         }
         let began = Instant::now();
-        let maintained = shared.ask(|guest| guest.maintain(room.look()));
+        let maintained = shared.mutate(|plugin| plugin.maintain(space.level()));
         // The plugin may have ignored a failed fsync.
         if shared.files.has_failed() {
             return Err(StoreError::Fatal("an fsync has failed".into()));
@@ -117,7 +118,7 @@ fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
                     engine = name,
                     "the storage engine can't free the space of deleted data now, and tries again: {e}"
                 );
-                MAINTAIN_AGAIN
+                MAINTAIN_RETRY
             }
         };
     }
@@ -125,21 +126,21 @@ fn keep(name: &str, shared: &Shared, room: &Room) -> Result<(), StoreError> {
 
 impl Shared {
     /// Makes a call that changes the plugin's state, and then refreshes the cached record count and pressure.
-    fn ask<T>(&self, call: impl FnOnce(&mut dyn GuestEngine) -> Result<T, StoreError>) -> Result<T, StoreError> {
-        let mut guest = lock(&self.guest);
-        let answer = call(&mut **guest);
+    fn mutate<T>(&self, call: impl FnOnce(&mut dyn PluginEngine) -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let mut plugin = lock(&self.plugin);
+        let answer = call(&mut **plugin);
         if matches!(answer, Err(StoreError::Fatal(_))) {
             return answer;
         }
         // Refresh after an error too, because a failed call may have lowered the pressure.
-        let (records, pressure) = guest.figures()?;
+        let (records, pressure) = plugin.stats()?;
         self.records.store(records, Ordering::Relaxed);
         self.pressure.store(pressure.to_bits(), Ordering::Relaxed);
         answer
     }
 
-    fn freeze(&self) -> View<'_> {
-        View { shared: self, number: lock(&self.guest).open_view() }
+    fn snapshot_view(&self) -> View<'_> {
+        View { shared: self, number: lock(&self.plugin).open_view() }
     }
 }
 
@@ -152,7 +153,7 @@ struct View<'a> {
 impl Drop for View<'_> {
     fn drop(&mut self) {
         if let Ok(number) = self.number {
-            lock(&self.shared.guest).close_view(number);
+            lock(&self.shared.plugin).close_view(number);
         }
     }
 }
@@ -160,7 +161,7 @@ impl Drop for View<'_> {
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let number = self.number.clone()?;
-        lock(&self.shared.guest).get(Some(number), table, key)
+        lock(&self.shared.plugin).get(Some(number), table, key)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
@@ -168,7 +169,7 @@ impl Read for View<'_> {
         let (number, mut start) = (self.number.clone()?, start.to_vec());
         loop {
             // The plugin is locked only to fetch a page, so the visitor does not block other calls.
-            let Page { rows, is_last } = lock(&self.shared.guest).page(number, table, &start, end)?;
+            let Page { rows, is_last } = lock(&self.shared.plugin).page(number, table, &start, end)?;
             for (key, value) in rows.names().zip(rows.iter()) {
                 if visit(key, value).is_break() {
                     return Ok(());
@@ -184,11 +185,11 @@ impl Read for View<'_> {
 
 impl Read for Component {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        lock(&self.shared.guest).get(None, table, key)
+        lock(&self.shared.plugin).get(None, table, key)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.shared.freeze().scan(table, start, end, visit)
+        self.shared.snapshot_view().scan(table, start, end, visit)
     }
 }
 
@@ -199,7 +200,7 @@ impl Engine for Component {
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         self.failure.check()?;
-        self.shared.ask(|guest| guest.write(&batch))
+        self.shared.mutate(|plugin| plugin.write(&batch))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -211,7 +212,7 @@ impl Engine for Component {
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {
-        Box::new(self.shared.freeze())
+        Box::new(self.shared.snapshot_view())
     }
 
     fn pressure(&self) -> f64 {

@@ -29,11 +29,11 @@ pub type Contents = BTreeMap<(Table, Vec<u8>), Vec<u8>>;
 /// If the store fails a check.
 pub fn behaves(empty: &dyn Fn() -> Arc<dyn Store>) {
     agrees_with_a_map(&*empty());
-    scans_in_order_within_bounds_until_told_to_stop(&*empty());
-    a_batch_shows_at_once_or_not_at_all(&*empty());
+    scans_respect_order_bounds_and_break(&*empty());
+    batches_are_atomic(&*empty());
     bad_keys_are_refused_and_leave_nothing(&*empty());
-    writers_who_wait_together_all_land(&empty());
-    large_values_come_and_go(&*empty());
+    concurrent_durable_writes_are_all_stored(&empty());
+    large_values_can_be_overwritten_and_deleted(&*empty());
 }
 
 /// Checks that all writes survive closing and reopening. `open` must open the same, initially empty directory on each
@@ -55,7 +55,7 @@ pub fn survives_reopening(open: &dyn Fn() -> Arc<dyn Store>) {
                 batch.push(range(Table::Log, &key(0), &key(n - 10)));
                 batch.push(delete(Table::Records, &key(n + 70)));
             }
-            play(&mut expected, &batch);
+            apply_to_model(&mut expected, &batch);
             let durability = if n % 20 == 0 { Durability::Sync } else { Durability::Os };
             store.apply(batch, durability).expect("a good batch is applied");
         }
@@ -92,7 +92,7 @@ pub fn read_all(view: &dyn Read) -> Result<Contents, StoreError> {
 }
 
 /// Applies `batch` to the reference model `contents`.
-pub fn play(contents: &mut Contents, batch: &Batch) {
+pub fn apply_to_model(contents: &mut Contents, batch: &Batch) {
     for change in batch {
         match change {
             Change::Put { table, key, value } => {
@@ -136,7 +136,7 @@ enum Step {
     Apply(Batch, Durability),
     Get(Table, Vec<u8>),
     Scan(Table, Vec<u8>, Option<Vec<u8>>),
-    Freeze,
+    Snapshot,
 }
 
 fn any_table() -> impl Strategy<Value = Table> {
@@ -172,7 +172,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         3 => (any_table(), any_key()).prop_map(|(table, key)| Step::Get(table, key)),
         2 => (any_table(), any_key(), proptest::option::of(any_key()))
             .prop_map(|(table, start, end)| Step::Scan(table, start, end)),
-        1 => Just(Step::Freeze),
+        1 => Just(Step::Snapshot),
     ]
 }
 
@@ -181,20 +181,20 @@ fn agrees_with_a_map(store: &dyn Store) {
     let history = proptest::collection::vec(any_step(), 1..60);
     let outcome = TestRunner::new(config).run(&history, |steps| {
         clear(store);
-        follow(store, &steps)
+        run_steps(store, &steps)
     });
     if let Err(e) = outcome {
         panic!("the store agrees with a map: {e}");
     }
 }
 
-fn follow(store: &dyn Store, steps: &[Step]) -> Result<(), TestCaseError> {
+fn run_steps(store: &dyn Store, steps: &[Step]) -> Result<(), TestCaseError> {
     let mut model = Contents::new();
     let mut frozen = Vec::new();
     for step in steps {
         match step {
             Step::Apply(batch, how) => {
-                play(&mut model, batch);
+                apply_to_model(&mut model, batch);
                 store.apply(batch.clone(), *how).map_err(|e| TestCaseError::fail(e.to_string()))?;
             }
             Step::Get(table, key) => {
@@ -222,7 +222,7 @@ fn follow(store: &dyn Store, steps: &[Step]) -> Result<(), TestCaseError> {
                 scanned.map_err(|e| TestCaseError::fail(e.to_string()))?;
                 prop_assert!(want.into_iter().rev().eq(back), "a reverse scan returns the same entries in reverse");
             }
-            Step::Freeze => frozen.push((store.snapshot(), model.clone())),
+            Step::Snapshot => frozen.push((store.snapshot(), model.clone())),
         }
     }
     prop_assert_eq!(contents(store), model);
@@ -232,7 +232,7 @@ fn follow(store: &dyn Store, steps: &[Step]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-fn scans_in_order_within_bounds_until_told_to_stop(store: &dyn Store) {
+fn scans_respect_order_bounds_and_break(store: &dyn Store) {
     let batch = (0..100).rev().map(|n| put(Table::Records, &key(n), &key(n))).collect();
     store.apply(batch, Durability::Os).expect("a good batch is applied");
     let scan = |start: &[u8], end: Option<&[u8]>, limit: usize| {
@@ -258,7 +258,7 @@ fn scans_in_order_within_bounds_until_told_to_stop(store: &dyn Store) {
     assert_eq!(scan(b"", None, usize::MAX), keys(0, 0), "the visitor saw every key once");
 }
 
-fn a_batch_shows_at_once_or_not_at_all(store: &dyn Store) {
+fn batches_are_atomic(store: &dyn Store) {
     const BATCHES: u32 = 300;
     let pair = |n: u32| vec![put(Table::Records, b"a", &n.to_le_bytes()), put(Table::Meta, b"z", &n.to_le_bytes())];
     store.apply(pair(0), Durability::Os).expect("a good batch is applied");
@@ -290,7 +290,7 @@ fn bad_keys_are_refused_and_leave_nothing(store: &dyn Store) {
     assert_eq!(store.get(Table::Records, longest), Ok(Some(Bytes::from_static(b"value"))));
 }
 
-fn writers_who_wait_together_all_land(store: &Arc<dyn Store>) {
+fn concurrent_durable_writes_are_all_stored(store: &Arc<dyn Store>) {
     const WRITERS: u32 = 8;
     const BATCHES: u32 = 12;
     thread::scope(|scope| {
@@ -311,7 +311,7 @@ fn writers_who_wait_together_all_land(store: &Arc<dyn Store>) {
     assert_eq!(store.stats().batches, stats.batches, "an empty batch is not counted");
 }
 
-fn large_values_come_and_go(store: &dyn Store) {
+fn large_values_can_be_overwritten_and_deleted(store: &dyn Store) {
     const MEBIBYTE: usize = 1 << 20;
     let value = |n: u32| vec![n as u8; MEBIBYTE + n as usize];
     for n in 0..6 {

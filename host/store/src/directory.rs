@@ -12,17 +12,17 @@
 //! └── shadow/     the store of the shadow engine, with the same layout: see `shadow`
 //! ```
 
+use crate::beacons::Beacons;
 use crate::component::Component;
-use crate::engine::{Birth, Engine as Native};
+use crate::engine::{Engine as Native, OpenMode};
 use crate::error::OpenError;
-use crate::files::{self, Lock, Locking};
+use crate::files::{self, Lock, LockOutcome};
 use crate::fjall::{self, Fjall};
-use crate::floor::Floor;
 use crate::memory::Memory;
 use crate::options::{Engine, Options};
 #[cfg(feature = "rocksdb")]
 use crate::rocks::Rocks;
-use crate::stack::{Asked, FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, Stack};
+use crate::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, Requested, Stack};
 use mks_logic::port::StoreError;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -40,26 +40,27 @@ pub(crate) fn reserve(options: &Options) -> u64 {
     }
 }
 
-fn start(options: &Options, directory: &Path, birth: Birth) -> Result<Box<dyn Native>, StoreError> {
+fn start(options: &Options, directory: &Path, mode: OpenMode) -> Result<Box<dyn Native>, StoreError> {
     match options.engine {
-        Engine::Fjall => Ok(Box::new(Fjall::open(options, directory, birth)?)),
+        Engine::Fjall => Ok(Box::new(Fjall::open(options, directory, mode)?)),
         #[cfg(feature = "rocksdb")]
-        Engine::RocksDb => Ok(Box::new(Rocks::open(options, directory, birth)?)),
+        Engine::RocksDb => Ok(Box::new(Rocks::open(options, directory, mode)?)),
         Engine::Component(name) => {
-            let code = options.components.get(name);
-            let code = code.ok_or_else(|| StoreError::Io(format!("no component was given for the engine {name}")))?;
-            Ok(Box::new(Component::open((name, code), (directory, birth), options.reserve_bytes)?))
+            let plugin = options.components.get(name);
+            let plugin =
+                plugin.ok_or_else(|| StoreError::Io(format!("no component was given for the engine {name}")))?;
+            Ok(Box::new(Component::open((name, plugin), (directory, mode), options.reserve_bytes)?))
         }
         _ => Ok(Box::new(Memory::default())),
     }
 }
 
 /// The root directory of a store, with helpers that turn I/O errors into [`OpenError`]s.
-pub(crate) struct Home<'a> {
+pub(crate) struct StoreDirectory<'a> {
     pub(crate) directory: &'a Path,
 }
 
-impl Home<'_> {
+impl StoreDirectory<'_> {
     pub(crate) fn live(&self) -> PathBuf {
         self.directory.join("live")
     }
@@ -78,12 +79,12 @@ impl Home<'_> {
 
     pub(crate) fn lock(&self) -> Result<Lock, OpenError> {
         match Lock::take(&self.directory.join("lock")).map_err(|e| self.io(&e))? {
-            Locking::Ours(lock) => Ok(lock),
-            Locking::Theirs(process) => Err(OpenError::Locked { directory: self.directory.to_owned(), process }),
+            LockOutcome::Acquired(lock) => Ok(lock),
+            LockOutcome::Busy(process) => Err(OpenError::Locked { directory: self.directory.to_owned(), process }),
         }
     }
 
-    pub(crate) fn has(&self, path: &Path) -> Result<bool, OpenError> {
+    pub(crate) fn exists(&self, path: &Path) -> Result<bool, OpenError> {
         path.try_exists().map_err(|e| self.io(&e))
     }
 
@@ -100,7 +101,7 @@ impl Home<'_> {
         OpenError::Corrupt { directory: self.directory.to_owned(), why: why.into() }
     }
 
-    pub(crate) fn store(&self, e: StoreError) -> OpenError {
+    pub(crate) fn store_error(&self, e: StoreError) -> OpenError {
         let directory = self.directory.to_owned();
         match e {
             StoreError::Corrupt(why) => OpenError::Corrupt { directory, why },
@@ -112,14 +113,15 @@ impl Home<'_> {
     /// Opens the engine in the subdirectory `store`. Fails if its beacons show that the disk has lost synced data.
     pub(crate) fn start(
         &self,
-        store: &Path,
-        made: &Marker,
+        store_path: &Path,
+        marker: &Marker,
         options: &Options,
-    ) -> Result<(Box<dyn Native>, Floor), OpenError> {
-        let engine = start(&made.tune(options), &store.join("engine"), Birth::Old).map_err(|e| self.store(e))?;
-        let floor = Floor::open(&store.join(Floor::FILE)).map_err(|e| self.io(&e))?;
-        floor.check(&*engine).map_err(|e| self.store(e))?;
-        Ok((engine, floor))
+    ) -> Result<(Box<dyn Native>, Beacons), OpenError> {
+        let engine = start(&marker.override_options(options), &store_path.join("engine"), OpenMode::Existing)
+            .map_err(|e| self.store_error(e))?;
+        let beacons = Beacons::open(&store_path.join(Beacons::FILE)).map_err(|e| self.io(&e))?;
+        beacons.check(&*engine).map_err(|e| self.store_error(e))?;
+        Ok((engine, beacons))
     }
 
     /// Creates a store in `building/`, lets `fill` write to it, and syncs all its files.
@@ -128,7 +130,7 @@ impl Home<'_> {
     /// simply deleted, so that case never affects `live/`.
     pub(crate) fn build<T>(
         &self,
-        asked: Asked<'_>,
+        asked: Requested<'_>,
         fill: impl FnOnce(&dyn Native) -> Result<T, OpenError>,
     ) -> Result<T, OpenError> {
         let building = self.building();
@@ -141,7 +143,8 @@ impl Home<'_> {
         fresh().map_err(|e| self.io(&e))?;
         let marker = Marker { stack: asked.stack(), memtable_bytes: asked.options.memtable() };
         marker.write(&building).map_err(|e| self.io(&e))?;
-        let engine = start(asked.options, &building.join("engine"), Birth::New).map_err(|e| self.store(e))?;
+        let engine =
+            start(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;
         let filled = fill(&*engine)?;
         drop(engine);
         files::sync_tree(&building).map_err(|e| self.io(&e))?;
@@ -160,7 +163,7 @@ impl Marker {
     const FILE: &str = "marker";
 
     /// Returns `options` with the engine and memtable size that the store was created with.
-    pub(crate) fn tune(&self, options: &Options) -> Options {
+    pub(crate) fn override_options(&self, options: &Options) -> Options {
         Options { engine: self.stack.engine, memtable_bytes: self.memtable_bytes, ..options.clone() }
     }
 
@@ -179,7 +182,7 @@ impl Marker {
         file.write_all(text.as_bytes())
     }
 
-    pub(crate) fn read(home: &Home<'_>, store: &Path) -> Result<Self, OpenError> {
+    pub(crate) fn read(home: &StoreDirectory<'_>, store: &Path) -> Result<Self, OpenError> {
         let text = match fs::read(store.join(Self::FILE)) {
             Ok(text) => text,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(home.corrupt("its marker file is missing")),
@@ -218,7 +221,7 @@ mod tests {
 
     #[test]
     fn the_default_reserve_equals_what_compactions_need_by_default() {
-        let little = Options { reserve_bytes: 1, ..Options::default() };
-        assert_eq!(reserve(&little), Options::default().reserve_bytes);
+        let tiny_reserve = Options { reserve_bytes: 1, ..Options::default() };
+        assert_eq!(reserve(&tiny_reserve), Options::default().reserve_bytes);
     }
 }

@@ -21,7 +21,7 @@ pub(crate) type ListKeys<'a> =
 ///
 /// # Errors
 /// If `list` fails, or a range holds more than [`RANGE_DELETE_KEYS_MAX`] keys.
-pub(crate) fn settle(batch: Batch, list: ListKeys<'_>) -> Result<Effects, StoreError> {
+pub(crate) fn collapse(batch: Batch, list: ListKeys<'_>) -> Result<Effects, StoreError> {
     let mut effects = Effects::new();
     for change in batch {
         match change {
@@ -80,7 +80,7 @@ mod tests {
     fn the_last_change_of_a_key_wins() {
         let range = Change::DeleteRange { table: Table::Records, start: "a".into(), end: "c".into() };
         let batch = vec![put("a", "1"), put("c", "1"), range, put("b", "2"), put("b", "3")];
-        let effects = settle(batch, &|_, _, _, visit| {
+        let effects = collapse(batch, &|_, _, _, visit| {
             let _ = visit(b"aa");
             Ok(())
         })
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn a_range_beyond_the_limit_is_refused() {
         let range = Change::DeleteRange { table: Table::Log, start: "a".into(), end: "b".into() };
-        let refused = settle(vec![range], &|_, _, _, visit| {
+        let refused = collapse(vec![range], &|_, _, _, visit| {
             for n in 0..=RANGE_DELETE_KEYS_MAX {
                 if visit(format!("a{n}").as_bytes()).is_break() {
                     break;

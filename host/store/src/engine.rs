@@ -21,17 +21,17 @@ const CHANGE_BYTES: usize = 64;
 const PRESSURE_MAX: f64 = 0.5;
 
 /// How long a bulk copy waits for a stalled engine before it fails.
-const HALT_MAX: Duration = Duration::from_secs(30);
+const STALL_MAX: Duration = Duration::from_secs(30);
 /// How often a waiting bulk copy polls the pressure of the engine.
-const HALT_LOOK: Duration = Duration::from_millis(2);
+const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// Whether an engine creates its files or opens existing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Birth {
+pub(crate) enum OpenMode {
     /// The engine's directory does not exist yet.
-    New,
+    Create,
     /// The engine's files must exist. A missing file is corruption.
-    Old,
+    Existing,
 }
 
 /// A storage engine. [`crate::guard::Guard`] wraps it and implements the behaviour that all engines share.
@@ -77,13 +77,13 @@ pub(crate) trait Engine: Read + Send + Sync {
 ///
 /// # Errors
 /// [`StoreError::Io`] if the backlog stays high for [`STALL_MAX`].
-pub(crate) fn wait_for(engine: &dyn Engine) -> Result<(), StoreError> {
-    let halted = Instant::now();
+pub(crate) fn wait_for_capacity(engine: &dyn Engine) -> Result<(), StoreError> {
+    let stalled_since = Instant::now();
     while engine.pressure() > PRESSURE_MAX {
-        if halted.elapsed() > HALT_MAX {
-            return Err(StoreError::Io(format!("the engine {} has flushed nothing for {HALT_MAX:?}", engine.name())));
+        if stalled_since.elapsed() > STALL_MAX {
+            return Err(StoreError::Io(format!("the engine {} has flushed nothing for {STALL_MAX:?}", engine.name())));
         }
-        sleep(HALT_LOOK);
+        sleep(STALL_POLL);
     }
     Ok(())
 }
@@ -92,7 +92,7 @@ pub(crate) fn wait_for(engine: &dyn Engine) -> Result<(), StoreError> {
 ///
 /// # Errors
 /// [`StoreError::Io`] if a key is empty, too long or reserved, or if a value is too long.
-pub(crate) fn weigh(batch: &Batch) -> Result<u64, StoreError> {
+pub(crate) fn batch_bytes(batch: &Batch) -> Result<u64, StoreError> {
     let mut bytes = 0;
     for change in batch {
         bytes += CHANGE_BYTES;

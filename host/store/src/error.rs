@@ -56,7 +56,7 @@ pub enum OpenError {
     #[error("the disk has no room to copy {} from {found} to {asked}: the copy needs {needed} bytes and a reserve of \
         {reserve} bytes, and {free} bytes are free. Nothing was copied; free some space, or go back to {found}",
         directory.display())]
-    NoRoomToSwap {
+    NoSpaceToSwap {
         directory: PathBuf,
         /// The engine and adapters that wrote the directory.
         found: Stack,
@@ -100,14 +100,14 @@ pub enum OpenError {
     #[error("the shadow engine in {} lacks some of the store's data: it was not filled yet, had stopped, or the node \
         was killed. Start the node with storage.shadow, and stop it when `mks status` says that the shadow follows",
         directory.display())]
-    ShadowNotEven { directory: PathBuf },
+    ShadowNotInSync { directory: PathBuf },
     /// An I/O operation failed.
     #[error("{} can't be opened: {why}", directory.display())]
     Io { directory: PathBuf, why: String },
 }
 
 /// The error for an engine that is not built in or not configured. Its message explains how to get the engine.
-pub(crate) fn lacking(directory: &Path, engine: Engine) -> OpenError {
+pub(crate) fn missing_engine(directory: &Path, engine: Engine) -> OpenError {
     match engine {
         Engine::Component(_) => OpenError::NoComponent { directory: directory.to_owned(), engine },
         native => OpenError::NotBuilt(native),

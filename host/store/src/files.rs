@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long [`Lock::take`] retries while the lock file is held.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 /// Makes the entries of `directory` durable with an fsync.
@@ -64,21 +64,21 @@ pub(crate) struct Lock {
 
 /// The result of [`Lock::take`].
 #[derive(Debug)]
-pub(crate) enum Locking {
-    Ours(Lock),
+pub(crate) enum LockOutcome {
+    Acquired(Lock),
     /// The lock is already held. Contains the holder's process id, if the lock file names one.
-    Theirs(Option<u32>),
+    Busy(Option<u32>),
 }
 
 impl Lock {
     /// Locks the file at `path`, and retries for [`LOCK_TIMEOUT`].
     ///
     /// The retries cover a holder that was just killed, and a descriptor that a forked child keeps until its `exec`.
-    pub(crate) fn take(path: &Path) -> io::Result<Locking> {
+    pub(crate) fn take(path: &Path) -> io::Result<LockOutcome> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let begun = Instant::now();
         let mut taken = file.try_lock();
-        while matches!(taken, Err(TryLockError::WouldBlock)) && begun.elapsed() < LOCK_PATIENCE {
+        while matches!(taken, Err(TryLockError::WouldBlock)) && begun.elapsed() < LOCK_TIMEOUT {
             std::thread::sleep(LOCK_POLL);
             taken = file.try_lock();
         }
@@ -88,12 +88,12 @@ impl Lock {
                 // disk this write fails, and the lock is still valid.
                 let noted = file.set_len(0).and_then(|()| file.rewind());
                 drop(noted.and_then(|()| write!(file, "{}", std::process::id())));
-                Ok(Locking::Ours(Self { _file: file }))
+                Ok(LockOutcome::Acquired(Self { _file: file }))
             }
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
                 let read = file.read_to_string(&mut holder);
-                Ok(Locking::Theirs(read.ok().and_then(|_| holder.trim().parse().ok())))
+                Ok(LockOutcome::Busy(read.ok().and_then(|_| holder.trim().parse().ok())))
             }
             Err(TryLockError::Error(e)) => Err(e),
         }

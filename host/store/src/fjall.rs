@@ -17,14 +17,14 @@
 //!   all table files that refer to their blob file. With many table files, that compaction never happens.
 
 mod compactor;
-mod janitor;
+mod maintenance;
 mod journal;
-mod trail;
+mod journal_sync;
 mod trash;
 mod write_back;
 
-use crate::effects::{Effects, settle};
-use crate::engine::{self, Birth, Engine};
+use crate::effects::{Effects, collapse};
+use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
 use crate::files;
 use crate::options::Options;
@@ -35,15 +35,15 @@ use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Slice,
     Snapshot,
 };
-use janitor::Janitor;
+use journal_sync::JournalSync;
+use maintenance::Maintenance;
 use mks_logic::port::{Batch, Read, StoreError, Table, Visit};
 use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use trail::Trail;
-use write_back::{Pace, WriteBack};
+use write_back::{PacingFilter, WriteBack};
 
 /// Total size of rotated journals at which all keyspaces flush, bytes. This is the size of one journal, and fjall's
 /// minimum. So a start usually replays only the active journal; that replay takes most of the startup time.
@@ -78,8 +78,8 @@ const RUNS_HARD: f64 = 19.0;
 
 /// A fjall database and the helper threads that keep its write latency low.
 pub(crate) struct Fjall {
-    trail: Trail,
-    janitor: Janitor,
+    journal_sync: JournalSync,
+    maintenance: Maintenance,
     failure: Failure,
     tables: Tables,
     database: Database,
@@ -110,19 +110,19 @@ impl Tables {
 
 impl Fjall {
     /// Opens or creates the database in `directory`.
-    pub(crate) fn open(options: &Options, directory: &Path, birth: Birth) -> Result<Self, StoreError> {
-        if birth == Birth::Old {
+    pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
+        if mode == OpenMode::Existing {
             journal::check(directory)?;
         }
-        calm(|| Self::open_checked(options, directory, birth))
+        catch_corruption(|| Self::open_checked(options, directory, mode))
     }
 
-    fn open_checked(options: &Options, directory: &Path, birth: Birth) -> Result<Self, StoreError> {
-        if birth == Birth::Old && !directory.join("version").try_exists().map_err(|e| io_error(&e))? {
+    fn open_checked(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
+        if mode == OpenMode::Existing && !directory.join("version").try_exists().map_err(|e| io_error(&e))? {
             return Err(StoreError::Corrupt("fjall's version file is missing".into()));
         }
         let growing = Arc::<WriteBack>::default();
-        let pace = Arc::new(Pace::new(Arc::clone(&growing)));
+        let pace = Arc::new(PacingFilter::new(Arc::clone(&growing)));
         let database = Database::builder(directory)
             .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::clone(&pace) as _)))
             .cache_size(options.cache_bytes)
@@ -133,7 +133,7 @@ impl Fjall {
             .open()
             .map_err(|e| read_error(&e))?;
         let keyspace = |table: Table| {
-            if birth == Birth::Old && !database.keyspace_exists(table.name()) {
+            if mode == OpenMode::Existing && !database.keyspace_exists(table.name()) {
                 return Err(StoreError::Corrupt(format!("table {} is missing", table.name())));
             }
             database.keyspace(table.name(), || create_options(options)).map_err(|e| read_error(&e))
@@ -145,16 +145,17 @@ impl Fjall {
             hints: keyspace(Table::Hints)?,
             digests: keyspace(Table::Digests)?,
         };
-        if birth == Birth::New {
+        if mode == OpenMode::Create {
             files::sync_tree(directory).map_err(|e| io_error(&e))?;
         }
         let failure = Failure::default();
-        let trail = Trail::start(directory, failure.clone()).map_err(|e| io_error(&e))?;
+        let journal_sync = JournalSync::start(directory, failure.clone()).map_err(|e| io_error(&e))?;
         let keyspaces = Table::ALL.map(|table| tables.of(table).clone()).into();
-        let janitor = Janitor::start(directory, &database, keyspaces, growing, &failure).map_err(|e| io_error(&e))?;
+        let maintenance =
+            Maintenance::start(directory, &database, keyspaces, growing, &failure).map_err(|e| io_error(&e))?;
         Ok(Self {
-            trail,
-            janitor,
+            journal_sync,
+            maintenance,
             failure,
             tables,
             database,
@@ -163,7 +164,7 @@ impl Fjall {
         })
     }
 
-    fn freeze(&self) -> View<'_> {
+    fn snapshot_view(&self) -> View<'_> {
         View { snapshot: self.database.snapshot(), tables: &self.tables }
     }
 
@@ -175,7 +176,7 @@ impl Fjall {
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let snapshot = self.database.snapshot();
-        calm(|| {
+        catch_corruption(|| {
             for entry in snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end)) {
                 if visit(&entry.key().map_err(|e| read_error(&e))?).is_break() {
                     break;
@@ -199,17 +200,17 @@ impl Fjall {
                 None => batch.remove(keyspace, key),
             }
         }
-        match catch_unwind(AssertUnwindSafe(|| batch.commit().and_then(|()| self.seal_oversized()))) {
-            Ok(Ok(())) => self.janitor.committed(),
+        match catch_unwind(AssertUnwindSafe(|| batch.commit().and_then(|()| self.rotate_oversized()))) {
+            Ok(Ok(())) => self.maintenance.committed(),
             Ok(Err(e)) => return Err(StoreError::Fatal(format!("fjall could not commit: {e:?}"))),
             Err(_) => return Err(StoreError::Fatal("fjall panicked in a commit".into())),
         }
-        self.trail.wrote(bytes)
+        self.journal_sync.wrote(bytes)
     }
 
     /// Rotates memtables that are well above the configured size. fjall itself uses the size that the store was created
     /// with, which may be larger.
-    fn seal_oversized(&self) -> Result<(), fjall::Error> {
+    fn rotate_oversized(&self) -> Result<(), fjall::Error> {
         for keyspace in Table::ALL.map(|table| self.tables.of(table)) {
             if keyspace.tree.active_memtable().size() > self.memtable_bytes + self.memtable_bytes / 4 {
                 keyspace.rotate_memtable()?;
@@ -238,9 +239,9 @@ pub(crate) fn compaction_bytes(options: &Options) -> u64 {
 }
 
 fn create_options(options: &Options) -> KeyspaceCreateOptions {
-    let settled = if options.compression { CompressionType::Lz4 } else { CompressionType::None };
+    let compression = if options.compression { CompressionType::Lz4 } else { CompressionType::None };
     // Levels 0 and 1 are rewritten soon, so compressing them would waste CPU.
-    let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, settled]);
+    let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, compression]);
     KeyspaceCreateOptions::default()
         .max_memtable_size(options.memtable())
         .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(table_bytes(options))))
@@ -249,7 +250,7 @@ fn create_options(options: &Options) -> KeyspaceCreateOptions {
 
 /// Runs `work`, which reads fjall's files, and reports a panic as [`StoreError::Corrupt`]. fjall panics on some corrupt
 /// data.
-fn calm<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn catch_corruption<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let why = panic.downcast_ref::<String>().map(String::as_str);
         let why = why.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given");
@@ -288,7 +289,7 @@ struct View<'a> {
 
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        calm(|| {
+        catch_corruption(|| {
             let value = self.snapshot.get(self.tables.of(table), key).map_err(|e| read_error(&e))?;
             Ok(value.map(Bytes::from))
         })
@@ -296,9 +297,12 @@ impl Read for View<'_> {
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
-        let mut entries = calm(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
+        let mut entries =
+            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
         loop {
-            let next = calm(|| entries.next().map(|entry| entry.into_inner().map_err(|e| read_error(&e))).transpose())?;
+            let next = catch_corruption(|| {
+                entries.next().map(|entry| entry.into_inner().map_err(|e| read_error(&e))).transpose()
+            })?;
             match next {
                 Some((key, value)) if visit(&key, &value).is_continue() => {}
                 _ => return Ok(()),
@@ -308,10 +312,11 @@ impl Read for View<'_> {
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
-        let mut entries = calm(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
+        let mut entries =
+            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
         loop {
             let last = || entries.next_back().map(|entry| entry.into_inner().map_err(|e| read_error(&e))).transpose();
-            match calm(last)? {
+            match catch_corruption(last)? {
                 Some((key, value)) if visit(&key, &value).is_continue() => {}
                 _ => return Ok(()),
             }
@@ -321,15 +326,15 @@ impl Read for View<'_> {
 
 impl Read for Fjall {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.freeze().get(table, key)
+        self.snapshot_view().get(table, key)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.freeze().scan(table, start, end, visit)
+        self.snapshot_view().scan(table, start, end, visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.freeze().scan_back(table, start, end, visit)
+        self.snapshot_view().scan_back(table, start, end, visit)
     }
 }
 
@@ -340,13 +345,13 @@ impl Engine for Fjall {
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
         self.failure.check()?;
-        let effects = settle(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
+        let effects = collapse(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
         self.commit(effects)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
-        self.trail.sync()?;
+        self.journal_sync.sync()?;
         // `persist` writes nothing here, but fails if a worker of fjall has failed. That also covers a write error in a
         // new journal that `journal_sync` had not opened yet. A short race remains: the worker has seen the error, but
         // has not poisoned the database yet.
@@ -360,7 +365,7 @@ impl Engine for Fjall {
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {
-        Box::new(self.freeze())
+        Box::new(self.snapshot_view())
     }
 
     fn pressure(&self) -> f64 {

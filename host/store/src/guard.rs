@@ -1,13 +1,13 @@
 //! Wraps a storage engine with group commit, write throttling, free-space checks, beacons and fail-stop error handling.
 
-use crate::engine::{Engine, KEYS_END, weigh};
+use crate::beacons::{BEACON_EVERY, Beacons};
+use crate::engine::{Engine, KEYS_END, batch_bytes};
 use crate::files::Lock;
-use crate::floor::{BEACON_EVERY, Floor};
-use crate::line::Line;
 use crate::mutex::lock;
-use crate::room::{Need, Room};
-use crate::shadow::{Second, Shadow};
+use crate::shadow::{Shadow, ShadowSetup};
+use crate::space::{SpaceClass, SpaceMonitor};
 use crate::throttle::Throttle;
+use crate::writer_state::WriterState;
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,16 +19,16 @@ use std::time::{Duration, Instant};
 const WRITE_SLOW: Duration = Duration::from_millis(2);
 
 /// How long a writer waits for a stalled engine before the write fails.
-const HALT_MAX: Duration = Duration::from_secs(30);
+const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// How often a blocked writer polls the pressure of the engine.
-const HALT_LOOK: Duration = Duration::from_millis(2);
+const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// The parts of the guard that only a persistent engine needs.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    pub(crate) floor: Floor,
-    pub(crate) room: Room,
+    pub(crate) beacons: Beacons,
+    pub(crate) space: SpaceMonitor,
     /// The lock on the store's directory, held until the engine is closed.
     pub(crate) _lock: Lock,
 }
@@ -40,8 +40,8 @@ pub(crate) struct Guard {
     disk: Option<Disk>,
     /// [`Guard::drop`] stops the shadow, whose thread holds the only other references to `engine` and `write_lock`.
     shadow: Option<Shadow>,
-    fate: Fate,
-    line: Arc<Mutex<Line>>,
+    health: Health,
+    write_lock: Arc<Mutex<WriterState>>,
     /// Number of batches applied. Changes only while `write_lock` is held.
     written: AtomicU64,
     /// Number of batches that an fsync has covered. The lock is held during the fsync, so waiting writers can share its
@@ -57,34 +57,34 @@ pub(crate) struct Guard {
 /// failed write does not affect reads. So if the disk is full, the store stays readable until space is free, and stops
 /// then.
 #[derive(Debug, Default)]
-struct Fate {
+struct Health {
     /// Why the store has stopped.
-    ended: OnceLock<String>,
+    stopped: OnceLock<String>,
     /// Why the store is read-only.
     read_only: OnceLock<String>,
 }
 
-impl Fate {
+impl Health {
     fn check(&self) -> Result<(), StoreError> {
-        self.ended.get().map_or(Ok(()), |why| Err(StoreError::Fatal(why.clone())))
+        self.stopped.get().map_or(Ok(()), |why| Err(StoreError::Fatal(why.clone())))
     }
 
     fn check_write(&self, disk: Option<&Disk>) -> Result<(), StoreError> {
         self.check()?;
         let Some(why) = self.read_only.get() else { return Ok(()) };
-        if disk.is_some_and(|disk| disk.room.is_used_up()) {
+        if disk.is_some_and(|disk| disk.space.is_below_reserve()) {
             return Err(StoreError::Full(why.clone()));
         }
         let again = "the engine stopped writing when the disk was full, and now there is room";
-        Err(self.end(&StoreError::Fatal(again.to_owned())))
+        Err(self.stop(&StoreError::Fatal(again.to_owned())))
     }
 
     /// Handles a failed write: the store becomes read-only if the disk is full, and stops otherwise.
     ///
     /// The failed batch is not visible to readers, but may appear after a restart.
     fn failed_write(&self, why: &StoreError, disk: Option<&Disk>) -> StoreError {
-        if self.ended.get().is_some() || !disk.is_some_and(|disk| disk.room.is_used_up()) {
-            return self.end(why);
+        if self.stopped.get().is_some() || !disk.is_some_and(|disk| disk.space.is_below_reserve()) {
+            return self.stop(why);
         }
         let why = format!("the disk is full, and the engine has stopped writing: {why}");
         if self.read_only.set(why.clone()).is_ok() {
@@ -93,15 +93,15 @@ impl Fate {
         StoreError::Io(why)
     }
 
-    fn end(&self, why: &StoreError) -> StoreError {
+    fn stop(&self, why: &StoreError) -> StoreError {
         let why = match why {
             StoreError::Fatal(why) => why.clone(),
             other => other.to_string(),
         };
-        if self.ended.set(why.clone()).is_ok() {
+        if self.stopped.set(why.clone()).is_ok() {
             tracing::error!("the store has stopped: {why}");
         }
-        StoreError::Fatal(self.ended.get().cloned().unwrap_or(why))
+        StoreError::Fatal(self.stopped.get().cloned().unwrap_or(why))
     }
 }
 
@@ -110,14 +110,16 @@ fn is_stored_key(key: &[u8]) -> bool {
 }
 
 impl Guard {
-    pub(crate) fn new(engine: Arc<dyn Engine>, disk: Option<Disk>, second: Option<Second>) -> Self {
-        let line = Arc::new(Mutex::new(Line { throttle: Throttle::default(), beacon: Instant::now() }));
+    pub(crate) fn new(engine: Arc<dyn Engine>, disk: Option<Disk>, shadow_setup: Option<ShadowSetup>) -> Self {
+        let write_lock =
+            Arc::new(Mutex::new(WriterState { throttle: Throttle::default(), last_beacon: Instant::now() }));
         Self {
-            shadow: second.map(|second| Shadow::start(second, Arc::clone(&engine), Arc::clone(&line))),
+            shadow: shadow_setup
+                .map(|shadow_setup| Shadow::start(shadow_setup, Arc::clone(&engine), Arc::clone(&write_lock))),
             engine,
             disk,
-            fate: Fate::default(),
-            line,
+            health: Health::default(),
+            write_lock,
             written: AtomicU64::new(0),
             synced: Mutex::new(0),
             fsyncs: AtomicU64::new(0),
@@ -128,32 +130,33 @@ impl Guard {
     /// Fails if the store has stopped. It also checks the engine's background threads, so a node without writes notices
     /// their failure.
     fn check_read(&self) -> Result<(), StoreError> {
-        if self.fate.read_only.get().is_none()
+        if self.health.read_only.get().is_none()
             && let Err(failure) = self.engine.check()
         {
-            self.fate.failed_write(&failure, self.disk.as_ref());
+            self.health.failed_write(&failure, self.disk.as_ref());
         }
-        self.fate.check()
+        self.health.check()
     }
 
     /// Applies one batch, and returns the number of batches applied so far.
     fn write(&self, mut batch: Batch, bytes: u64) -> Result<u64, StoreError> {
-        let mut line = lock(&self.line);
-        self.fate.check_write(self.disk.as_ref())?;
-        self.hold_back(&mut line.throttle, bytes)?;
+        let mut writer = lock(&self.write_lock);
+        self.health.check_write(self.disk.as_ref())?;
+        self.throttle_writer(&mut writer.throttle, bytes)?;
         let began = Instant::now();
-        let beacon = self.disk.as_ref().filter(|_| began.duration_since(line.beacon) >= BEACON_EVERY).map(|disk| {
-            let (number, changes) = disk.floor.next();
-            batch.extend(changes);
-            line.beacon = began;
-            (disk, number)
-        });
+        let beacon =
+            self.disk.as_ref().filter(|_| began.duration_since(writer.last_beacon) >= BEACON_EVERY).map(|disk| {
+                let (number, changes) = disk.beacons.next();
+                batch.extend(changes);
+                writer.last_beacon = began;
+                (disk, number)
+            });
         self.write_both(batch, bytes).map_err(|e| match e {
-            StoreError::Fatal(_) => self.fate.failed_write(&e, self.disk.as_ref()),
+            StoreError::Fatal(_) => self.health.failed_write(&e, self.disk.as_ref()),
             refused => refused,
         })?;
         if let Some((disk, number)) = beacon {
-            disk.floor.placed(number);
+            disk.beacons.mark_written(number);
         }
         self.stalled(began.elapsed().saturating_sub(WRITE_SLOW));
         Ok(self.written.fetch_add(1, Ordering::AcqRel) + 1)
@@ -162,7 +165,7 @@ impl Guard {
     /// Writes a batch to the engine, and then queues it for the shadow. The caller holds the write lock, so both
     /// engines get batches in the same order.
     fn write_both(&self, batch: Batch, bytes: u64) -> Result<(), StoreError> {
-        let Some(shadow) = self.shadow.as_ref().filter(|shadow| shadow.takes()) else {
+        let Some(shadow) = self.shadow.as_ref().filter(|shadow| shadow.is_active()) else {
             return self.engine.write(batch);
         };
         let (copy, began) = (batch.clone(), Instant::now());
@@ -171,7 +174,7 @@ impl Guard {
         Ok(())
     }
 
-    fn hold_back(&self, throttle: &mut Throttle, bytes: u64) -> Result<(), StoreError> {
+    fn throttle_writer(&self, throttle: &mut Throttle, bytes: u64) -> Result<(), StoreError> {
         let mut pressure = self.engine.pressure();
         let pause = throttle.charge(bytes, pressure);
         if !pause.is_zero() {
@@ -179,16 +182,16 @@ impl Guard {
             self.stalled(pause);
             pressure = self.engine.pressure();
         }
-        let halted = Instant::now();
+        let stalled_since = Instant::now();
         while pressure >= 1.0 {
-            if halted.elapsed() > HALT_MAX {
+            if stalled_since.elapsed() > STALL_MAX {
                 // If the engine's threads have died, this sync fails and stops the store. Otherwise the disk is just
                 // too slow.
-                self.engine.sync().map_err(|e| self.fate.end(&e))?;
-                return Err(StoreError::Io(format!("the engine has flushed nothing for {HALT_MAX:?}")));
+                self.engine.sync().map_err(|e| self.health.stop(&e))?;
+                return Err(StoreError::Io(format!("the engine has flushed nothing for {STALL_MAX:?}")));
             }
-            sleep(HALT_LOOK);
-            self.stalled(HALT_LOOK);
+            sleep(STALL_POLL);
+            self.stalled(STALL_POLL);
             pressure = self.engine.pressure();
         }
         Ok(())
@@ -205,16 +208,16 @@ impl Guard {
     fn sync(&self, batches: u64) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let mut synced = lock(&self.synced);
-        self.fate.check_write(Some(disk))?;
+        self.health.check_write(Some(disk))?;
         if *synced >= batches {
             return Ok(());
         }
         let written = self.written.load(Ordering::Acquire);
-        let beacon = disk.floor.covered_by_sync();
+        let beacon = disk.beacons.covered_by_sync();
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
-        self.engine.sync().map_err(|e| self.fate.end(&e))?;
+        self.engine.sync().map_err(|e| self.health.stop(&e))?;
         *synced = written;
-        disk.floor.raise(beacon);
+        disk.beacons.mark_synced(beacon);
         Ok(())
     }
 
@@ -225,13 +228,13 @@ impl Guard {
         if batches == 0 {
             return Ok(());
         }
-        self.fate.check_write(Some(disk))?;
-        let (number, changes) = disk.floor.next();
+        self.health.check_write(Some(disk))?;
+        let (number, changes) = disk.beacons.next();
         {
-            let _line = lock(&self.line);
+            let _writer = lock(&self.write_lock);
             self.write_both(changes.collect(), 0)?;
         }
-        disk.floor.placed(number);
+        disk.beacons.mark_written(number);
         self.sync(batches + 1)
     }
 }
@@ -240,8 +243,8 @@ impl Drop for Guard {
     fn drop(&mut self) {
         let closed = self.close().inspect_err(|e| tracing::warn!("the store could not be closed cleanly: {e}"));
         if let Some(shadow) = self.shadow.take() {
-            let beacon = self.disk.as_ref().map(|disk| disk.floor.covered_by_sync());
-            shadow.close(beacon.filter(|_| closed.and(self.fate.check_write(self.disk.as_ref())).is_ok()));
+            let beacon = self.disk.as_ref().map(|disk| disk.beacons.covered_by_sync());
+            shadow.close(beacon.filter(|_| closed.and(self.health.check_write(self.disk.as_ref())).is_ok()));
         }
     }
 }
@@ -265,13 +268,13 @@ impl Read for Guard {
 
 impl Store for Guard {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.fate.check_write(self.disk.as_ref())?;
-        let bytes = weigh(&batch)?;
+        self.health.check_write(self.disk.as_ref())?;
+        let bytes = batch_bytes(&batch)?;
         let batches = if batch.is_empty() {
             self.written.load(Ordering::Acquire)
         } else {
             if let Some(disk) = &self.disk {
-                disk.room.ask(bytes, batch.iter().map(need).max().unwrap_or(Need::Life))?;
+                disk.space.admit(bytes, batch.iter().map(space_class).max().unwrap_or(SpaceClass::Essential))?;
             }
             self.write(batch, bytes)?
         };
@@ -282,8 +285,8 @@ impl Store for Guard {
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        let _no_batch_in_progress = lock(&self.line);
-        Box::new(View { fate: &self.fate, view: self.engine.view() })
+        let _no_batch_in_progress = lock(&self.write_lock);
+        Box::new(View { health: &self.health, view: self.engine.view() })
     }
 
     fn stats(&self) -> StoreStats {
@@ -291,8 +294,8 @@ impl Store for Guard {
             engine: self.engine.name(),
             records_estimate: self.engine.records_estimate(),
             disk_bytes: self.engine.disk_bytes(),
-            free: self.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.room.look()),
-            disk: self.disk.as_ref().and_then(|disk| disk.room.space()),
+            free: self.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.space.level()),
+            disk: self.disk.as_ref().and_then(|disk| disk.space.disk_space()),
             batches: self.written.load(Ordering::Relaxed),
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             stall_us: self.stall_us.load(Ordering::Relaxed),
@@ -301,35 +304,35 @@ impl Store for Guard {
     }
 }
 
-const fn need(change: &Change) -> Need {
+const fn space_class(change: &Change) -> SpaceClass {
     match change {
-        Change::Put { table: Table::Records | Table::Hints, .. } => Need::Data,
+        Change::Put { table: Table::Records | Table::Hints, .. } => SpaceClass::Data,
         Change::Put { table: Table::Log | Table::Meta, .. }
         | Change::Delete { table: Table::Log | Table::Meta, .. }
-        | Change::DeleteRange { table: Table::Log | Table::Meta, .. } => Need::Life,
-        _ => Need::Upkeep,
+        | Change::DeleteRange { table: Table::Log | Table::Meta, .. } => SpaceClass::Essential,
+        _ => SpaceClass::Cleanup,
     }
 }
 
 /// A snapshot whose reads fail after the store has stopped.
 struct View<'a> {
-    fate: &'a Fate,
+    health: &'a Health,
     view: Box<dyn Read + Send + 'a>,
 }
 
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.fate.check()?;
+        self.health.check()?;
         if is_stored_key(key) { self.view.get(table, key) } else { Ok(None) }
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.fate.check()?;
+        self.health.check()?;
         self.view.scan(table, start, end, visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.fate.check()?;
+        self.health.check()?;
         self.view.scan_back(table, start, end, visit)
     }
 }
@@ -337,34 +340,34 @@ impl Read for View<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::Locking;
+    use crate::files::LockOutcome;
 
     /// A `reserve` of `u64::MAX` simulates a full disk, and 0 a disk with free space.
     fn disk(directory: &std::path::Path, reserve: u64) -> Disk {
-        let Ok(Locking::Ours(lock)) = Lock::take(&directory.join(format!("lock-{reserve}"))) else {
+        let Ok(LockOutcome::Acquired(lock)) = Lock::take(&directory.join(format!("lock-{reserve}"))) else {
             panic!("a new lock")
         };
-        let floor = Floor::open(&directory.join("floor")).unwrap();
-        Disk { floor, room: Room::new(directory.to_owned(), reserve), _lock: lock }
+        let beacons = Beacons::open(&directory.join("floor")).unwrap();
+        Disk { beacons, space: SpaceMonitor::new(directory.to_owned(), reserve), _lock: lock }
     }
 
     #[test]
     fn after_a_write_fails_on_a_full_disk_reads_work_until_space_is_free() {
         let directory = tempfile::tempdir().unwrap();
-        let (full, roomy) = (disk(directory.path(), u64::MAX), disk(directory.path(), 0));
-        let (fate, failed) = (Fate::default(), StoreError::Fatal("no space left on device".into()));
-        assert!(matches!(fate.failed_write(&failed, Some(&full)), StoreError::Io(_)));
-        fate.check().expect("reads still work");
-        assert!(matches!(fate.check_write(Some(&full)), Err(StoreError::Full(_))));
-        assert!(matches!(fate.check_write(Some(&roomy)), Err(StoreError::Fatal(_))), "writes need a restart");
-        assert!(matches!(fate.check(), Err(StoreError::Fatal(_))));
+        let (full, not_full) = (disk(directory.path(), u64::MAX), disk(directory.path(), 0));
+        let (health, failed) = (Health::default(), StoreError::Fatal("no space left on device".into()));
+        assert!(matches!(health.failed_write(&failed, Some(&full)), StoreError::Io(_)));
+        health.check().expect("reads still work");
+        assert!(matches!(health.check_write(Some(&full)), Err(StoreError::Full(_))));
+        assert!(matches!(health.check_write(Some(&not_full)), Err(StoreError::Fatal(_))), "writes need a restart");
+        assert!(matches!(health.check(), Err(StoreError::Fatal(_))));
     }
 
     #[test]
     fn a_failed_write_stops_the_store_if_the_disk_is_not_full() {
         let directory = tempfile::tempdir().unwrap();
-        let (fate, failed) = (Fate::default(), StoreError::Fatal("input/output error".into()));
-        fate.failed_write(&failed, Some(&disk(directory.path(), 0)));
-        assert_eq!(fate.check(), Err(failed));
+        let (health, failed) = (Health::default(), StoreError::Fatal("input/output error".into()));
+        health.failed_write(&failed, Some(&disk(directory.path(), 0)));
+        assert_eq!(health.check(), Err(failed));
     }
 }

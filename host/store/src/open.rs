@@ -1,18 +1,18 @@
 //! Opens a store: creates it, recovers it, or migrates it from another engine. Every step is crash-safe.
 
+use crate::beacons::Beacons;
 use crate::chain::{Adapted, Chain};
-use crate::directory::{Home, Marker, reserve};
+use crate::directory::{Marker, StoreDirectory, reserve};
 use crate::engine::Engine as Native;
-use crate::error::{OpenError, lacking};
+use crate::error::{OpenError, missing_engine};
 use crate::files;
-use crate::floor::Floor;
 use crate::guard::{Disk, Guard};
 use crate::memory::Memory;
 use crate::options::{Engine, Options};
-use crate::room::Room;
 use crate::shadow;
-use crate::stack::{Adapters, Asked, Stack};
-use crate::swap::{self, Migrated, Swapping};
+use crate::space::SpaceMonitor;
+use crate::stack::{Adapters, Requested, Stack};
+use crate::swap::{self, Migrated, SwapProgress};
 use mks_logic::port::Store;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// # Errors
 /// If the directory is locked, corrupt or unreadable, an engine is not available, or the migration fails.
 pub fn open(options: &Options) -> Result<Arc<dyn Store>, OpenError> {
-    open_watched(options, &Adapters::default(), &mut |_| true)
+    open_with_progress(options, &Adapters::default(), &mut |_| true)
 }
 
 /// Opens a store like [`open`](open()), with `adapters` in front of its engine.
@@ -36,26 +36,26 @@ pub fn open(options: &Options) -> Result<Arc<dyn Store>, OpenError> {
 ///
 /// # Errors
 /// If the directory is locked, corrupt or unreadable, an engine or adapter is not available, or the migration fails.
-pub fn open_watched(
+pub fn open_with_progress(
     options: &Options,
     adapters: &Adapters,
-    watch: &mut dyn FnMut(Swapping) -> bool,
+    on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<Arc<dyn Store>, OpenError> {
     check(options)?;
     if let Some(shadow) = &options.shadow {
         check(&Options { directory: options.directory.clone(), ..shadow.engine.clone() })?;
     }
-    let asked = Asked { options, adapters };
+    let asked = Requested { options, adapters };
     if options.engine == Engine::Memory {
         return Ok(adapted(Guard::new(Arc::new(Memory::default()), None, None), asked.chain()));
     }
-    let home = Home { directory: &options.directory };
+    let home = StoreDirectory { directory: &options.directory };
     files::make_directories(home.directory).map_err(|e| home.io(&e))?;
     let lock = home.lock()?;
-    let Ready { engine, floor, reserve, .. } = ready(&home, asked, watch)?;
-    let second = shadow::prepare(&home, asked, &floor, reserve)?;
-    let room = Room::new(home.live(), reserve);
-    Ok(adapted(Guard::new(engine.into(), Some(Disk { floor, room, _lock: lock }), second), asked.chain()))
+    let Ready { engine, beacons, reserve, .. } = ready(&home, asked, on_progress)?;
+    let shadow_setup = shadow::prepare(&home, asked, &beacons, reserve)?;
+    let space = SpaceMonitor::new(home.live(), reserve);
+    Ok(adapted(Guard::new(engine.into(), Some(Disk { beacons, space, _lock: lock }), shadow_setup), asked.chain()))
 }
 
 /// Migrates the store to the configured engine and adapters, and closes it. Returns `None` if no migration is needed.
@@ -65,46 +65,51 @@ pub fn open_watched(
 pub fn migrate(
     options: &Options,
     adapters: &Adapters,
-    watch: &mut dyn FnMut(Swapping) -> bool,
+    on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<Option<Migrated>, OpenError> {
     check(options)?;
-    let home = Home { directory: &options.directory };
+    let home = StoreDirectory { directory: &options.directory };
     let _lock = home.lock()?;
-    ready(&home, Asked { options, adapters }, watch).map(|ready| ready.migrated)
+    ready(&home, Requested { options, adapters }, on_progress).map(|ready| ready.migrated)
 }
 
 /// Fails if the configured engine is not available.
 fn check(options: &Options) -> Result<(), OpenError> {
-    if options.has(options.engine) { Ok(()) } else { Err(lacking(&options.directory, options.engine)) }
+    if options.has(options.engine) { Ok(()) } else { Err(missing_engine(&options.directory, options.engine)) }
 }
 
 /// An opened engine that is not wrapped in a guard yet.
 struct Ready {
     engine: Box<dyn Native>,
-    floor: Floor,
+    beacons: Beacons,
     /// Free space that the store must leave on the disk, bytes.
     reserve: u64,
     migrated: Option<Migrated>,
 }
 
 /// Recovers from an interrupted migration, creates or migrates the store if necessary, and opens its engine.
-fn ready(home: &Home<'_>, asked: Asked<'_>, watch: &mut dyn FnMut(Swapping) -> bool) -> Result<Ready, OpenError> {
+fn ready(
+    home: &StoreDirectory<'_>,
+    asked: Requested<'_>,
+    on_progress: &mut dyn FnMut(SwapProgress) -> bool,
+) -> Result<Ready, OpenError> {
     swap::resume(home, &asked.stack())?;
     let live = home.live();
-    if !home.has(&live)? {
+    if !home.exists(&live)? {
         home.build(asked, |_| Ok(()))?;
         home.rename(&home.building(), &live)?;
     }
-    let mut made = Marker::read(home, &live)?;
+    let mut marker = Marker::read(home, &live)?;
     let mut migrated = None;
-    if made.stack != asked.stack() {
+    if marker.stack != asked.stack() {
         shadow::take_mark(home)?;
-        migrated = Some(swap::swap(home, &made, asked, watch)?);
-        made = Marker::read(home, &live)?;
+        migrated = Some(swap::swap(home, &marker, asked, on_progress)?);
+        marker = Marker::read(home, &live)?;
     }
-    let (engine, floor) = home.start(&live, &made, asked.options).inspect_err(|_| swap::tell_of_old(home))?;
-    swap::clear(home)?;
-    Ok(Ready { engine, floor, reserve: reserve(&made.tune(asked.options)), migrated })
+    let (engine, beacons) =
+        home.start(&live, &marker, asked.options).inspect_err(|_| swap::log_replaced_store(home))?;
+    swap::remove_old_stores(home)?;
+    Ok(Ready { engine, beacons, reserve: reserve(&marker.override_options(asked.options)), migrated })
 }
 
 fn adapted(store: Guard, chain: Chain) -> Arc<dyn Store> {
@@ -116,10 +121,10 @@ fn adapted(store: Guard, chain: Chain) -> Arc<dyn Store> {
 /// # Errors
 /// If the directory can't be read, or its marker file is invalid.
 pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
-    let home = Home { directory };
+    let home = StoreDirectory { directory };
     // A crash during a migration may leave no `live/`. Then only `replaced/` is certain to be complete.
     for store in [home.live(), home.replaced()] {
-        if home.has(&store)? {
+        if home.exists(&store)? {
             return Marker::read(&home, &store).map(|marker| Some(marker.stack));
         }
     }

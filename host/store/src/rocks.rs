@@ -3,7 +3,7 @@
 //! RocksDB throttles writers before it stalls them, syncs its directories, and recovers its write-ahead log (WAL) after
 //! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
-use crate::engine::{self, Birth, Engine};
+use crate::engine::{self, Engine, OpenMode};
 use crate::files;
 use crate::options::Options;
 use bytes::Bytes;
@@ -40,11 +40,11 @@ pub(crate) struct Rocks {
 
 impl Rocks {
     /// Opens or creates the database in `directory`.
-    pub(crate) fn open(options: &Options, directory: &Path, birth: Birth) -> Result<Self, StoreError> {
+    pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         let families =
             Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(options, table, &cache)));
-        let database = DB::open_cf_descriptors(&database_options(options, birth), directory, families);
+        let database = DB::open_cf_descriptors(&database_options(options, mode), directory, families);
         let database = database.map_err(|e| match e.kind() {
             // RocksDB reports missing files and missing column families with these error kinds.
             ErrorKind::InvalidArgument | ErrorKind::NotFound => StoreError::Corrupt(e.into_string()),
@@ -107,14 +107,14 @@ impl Rocks {
     }
 }
 
-fn database_options(options: &Options, birth: Birth) -> rocksdb::Options {
+fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     // A WAL that is truncated between two records looks complete, and the next WAL would be replayed after the gap.
     // With this option, each WAL records where its predecessor ended.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("track_and_verify_wals=true")
         .expect("RocksDB has had this option since 9.11");
-    database.create_if_missing(birth == Birth::New);
-    database.create_missing_column_families(birth == Birth::New);
+    database.create_if_missing(mode == OpenMode::Create);
+    database.create_missing_column_families(mode == OpenMode::Create);
     database.set_max_background_jobs(i32::try_from(options.workers.max(2)).unwrap_or(i32::MAX));
     database.set_max_open_files(FILES_MAX);
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
@@ -132,7 +132,7 @@ fn database_options(options: &Options, birth: Birth) -> rocksdb::Options {
 }
 
 fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Options {
-    let settled = if options.compression { DBCompressionType::Lz4 } else { DBCompressionType::None };
+    let compression = if options.compression { DBCompressionType::Lz4 } else { DBCompressionType::None };
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
@@ -149,12 +149,12 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     family.set_max_write_buffer_number(MEMTABLES_MAX);
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_target_file_size_base(FILE_BYTES);
-    family.set_compression_type(settled);
+    family.set_compression_type(compression);
     if table == Table::Records && options.value_separation_bytes > 0 {
         family.set_enable_blob_files(true);
         family.set_min_blob_size(u64::from(options.value_separation_bytes));
         family.set_blob_file_size(FILE_BYTES);
-        family.set_blob_compression_type(settled);
+        family.set_blob_compression_type(compression);
         family.set_enable_blob_gc(true);
     }
     family
@@ -177,7 +177,7 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    fn how(&self) -> ReadOptions {
+    fn read_options(&self) -> ReadOptions {
         let mut how = ReadOptions::default();
         how.set_snapshot(&self.snapshot);
         how
@@ -186,17 +186,17 @@ impl View<'_> {
 
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.rocks.read(table, key, &self.how())
+        self.rocks.read(table, key, &self.read_options())
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.rocks.walk(table, span, self.how(), visit)
+        self.rocks.walk(table, span, self.read_options(), visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.rocks.walk_back(table, span, self.how(), visit)
+        self.rocks.walk_back(table, span, self.read_options(), visit)
     }
 }
 

@@ -12,16 +12,16 @@
 
 mod follow;
 
+use crate::beacons::Beacons;
 use crate::compare::Compared;
-use crate::directory::{Home, Marker};
+use crate::directory::{Marker, StoreDirectory};
 use crate::engine::Engine;
 use crate::error::OpenError;
 use crate::files;
-use crate::floor::Floor;
-use crate::line::Line;
 use crate::mutex::lock;
 use crate::options::ShadowOptions;
-use crate::stack::{Adapters, Asked};
+use crate::stack::{Adapters, Requested};
+use crate::writer_state::WriterState;
 use mks_logic::port::{Batch, ShadowState, ShadowStats};
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -41,13 +41,13 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 
 /// How long the shadow's thread sleeps on an empty queue before it blocks on the condition variable. This spares most
 /// writers the cost of a wake-up.
-const NAP: Duration = Duration::from_millis(2);
+const IDLE_SLEEP: Duration = Duration::from_millis(2);
 
 /// Maximum number of differences that the statistics list. Further differences are only counted.
 const SAMPLES_MAX: usize = 5;
 
 /// What the shadow's thread needs to open the shadow engine.
-pub(crate) struct Second {
+pub(crate) struct ShadowSetup {
     directory: PathBuf,
     options: ShadowOptions,
     adapters: Adapters,
@@ -55,22 +55,22 @@ pub(crate) struct Second {
     /// before clients get `Full`.
     reserve_bytes: u64,
     /// Whether the shadow has the same data as the primary store, and so needs no backfill.
-    even: bool,
+    in_sync: bool,
 }
 
 /// Determines whether an existing shadow is in sync. Must run before the primary store's first write.
 ///
 /// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the primary's reserve, bytes.
 pub(crate) fn prepare(
-    home: &Home<'_>,
-    asked: Asked<'_>,
-    floor: &Floor,
+    home: &StoreDirectory<'_>,
+    asked: Requested<'_>,
+    beacons: &Beacons,
     reserve: u64,
-) -> Result<Option<Second>, OpenError> {
+) -> Result<Option<ShadowSetup>, OpenError> {
     let mark = take_mark(home)?;
     let directory = home.shadow();
     let Some(options) = asked.options.shadow.as_deref() else {
-        if home.has(&directory)? {
+        if home.exists(&directory)? {
             tracing::info!("storage.shadow is no longer set; removing {}", directory.display());
             if let Err(e) = fs::remove_dir_all(&directory) {
                 tracing::warn!("the unused shadow {} can't be removed: {e}", directory.display());
@@ -78,22 +78,22 @@ pub(crate) fn prepare(
         }
         return Ok(None);
     };
-    let second = Home { directory: &directory };
+    let shadow_home = StoreDirectory { directory: &directory };
     let stack = asked.adapters.stack(options.engine.engine);
-    let even = mark == Some(floor.covered_by_sync())
-        && Marker::read(&second, &second.live()).is_ok_and(|made| made.stack == stack);
-    Ok(Some(Second {
+    let in_sync = mark == Some(beacons.covered_by_sync())
+        && Marker::read(&shadow_home, &shadow_home.live()).is_ok_and(|marker| marker.stack == stack);
+    Ok(Some(ShadowSetup {
         options: options.clone(),
         adapters: asked.adapters.clone(),
         reserve_bytes: reserve.saturating_mul(2),
-        even,
+        in_sync,
         directory,
     }))
 }
 
 /// Reads the mark: the primary's beacon number at which the shadow was in sync. Returns `None` if there is no valid
 /// mark.
-pub(crate) fn mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
+pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {
         Ok(text) => Ok(text.parse().ok()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -102,7 +102,7 @@ pub(crate) fn mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
 }
 
 /// Reads the mark and removes it durably, because the primary store and the shadow may diverge from here on.
-pub(crate) fn take_mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
+pub(crate) fn take_mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     let mark = mark(home)?;
     let taken = match fs::remove_file(home.shadow().join(MARK)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(mark),
@@ -112,7 +112,7 @@ pub(crate) fn take_mark(home: &Home<'_>) -> Result<Option<u64>, OpenError> {
     Ok(mark)
 }
 
-fn leave_mark(directory: &Path, beacon: u64) -> io::Result<()> {
+fn write_mark(directory: &Path, beacon: u64) -> io::Result<()> {
     let mut file = File::create(directory.join(MARK))?;
     write!(file, "{beacon}")?;
     file.sync_all()?;
@@ -127,37 +127,37 @@ pub(crate) struct Shadow {
 
 impl Shadow {
     /// Starts the shadow's thread. `write_lock` orders its snapshots of `store` with the queued batches.
-    pub(crate) fn start(second: Second, store: Arc<dyn Engine>, line: Arc<Mutex<Line>>) -> Self {
-        let shared = Arc::new(Shared::new(second.options.engine.engine.name(), second.options.queue_bytes_max));
+    pub(crate) fn start(setup: ShadowSetup, store: Arc<dyn Engine>, write_lock: Arc<Mutex<WriterState>>) -> Self {
+        let shared = Arc::new(Shared::new(setup.options.engine.engine.name(), setup.options.queue_bytes_max));
         let thread = thread::Builder::new().name("shadow".into()).spawn({
             let shared = Arc::clone(&shared);
-            move || follow::run(&second, &*store, &line, &shared)
+            move || follow::run(&setup, &*store, &write_lock, &shared)
         });
         let thread =
-            thread.inspect_err(|e| shared.end(ShadowState::Failed, &format!("its thread can't be started: {e}")));
+            thread.inspect_err(|e| shared.stop(ShadowState::Failed, &format!("its thread can't be started: {e}")));
         Self { shared, thread: thread.ok() }
     }
 
     /// Whether the shadow still accepts batches.
-    pub(crate) fn takes(&self) -> bool {
-        self.shared.takes.load(Ordering::Relaxed)
+    pub(crate) fn is_active(&self) -> bool {
+        self.shared.is_active.load(Ordering::Relaxed)
     }
 
     /// Queues a batch that the primary engine has written in `write_time`. The caller holds the write lock.
-    pub(crate) fn offer(&self, batch: Batch, bytes: u64, wrote: Duration) {
+    pub(crate) fn offer(&self, batch: Batch, bytes: u64, write_time: Duration) {
         let shared = &*self.shared;
         let mut queue = lock(&shared.queue);
         if !queue.batches.is_empty() && queue.bytes + bytes > shared.queue_bytes_max {
             drop(queue);
             let max = shared.queue_bytes_max;
-            shared.end(ShadowState::Behind, &format!("it is too slow: {max} bytes of batches wait for it"));
+            shared.stop(ShadowState::Behind, &format!("it is too slow: {max} bytes of batches wait for it"));
             return;
         }
         queue.offered += 1;
         queue.bytes += bytes;
-        queue.store_write_ns += wrote.as_nanos() as u64;
+        queue.store_write_ns += write_time.as_nanos() as u64;
         queue.batches.push_back((batch, bytes));
-        let wakes = mem::take(&mut queue.asks_to_be_woken);
+        let wakes = mem::take(&mut queue.needs_wakeup);
         drop(queue);
         if wakes {
             shared.more.notify_one();
@@ -191,7 +191,7 @@ struct Queue {
     bytes: u64,
     offered: u64,
     store_write_ns: u64,
-    asks_to_be_woken: bool,
+    needs_wakeup: bool,
     closing: Option<Closing>,
 }
 
@@ -209,7 +209,7 @@ struct Shared {
     queue_bytes_max: u64,
     queue: Mutex<Queue>,
     more: Condvar,
-    takes: AtomicBool,
+    is_active: AtomicBool,
     stats: Mutex<ShadowStats>,
 }
 
@@ -229,14 +229,14 @@ impl Shared {
             queue_bytes_max,
             queue: Mutex::default(),
             more: Condvar::new(),
-            takes: AtomicBool::new(true),
+            is_active: AtomicBool::new(true),
             stats: Mutex::new(ShadowStats { engine, ..ShadowStats::default() }),
         }
     }
 
     /// Stops the shadow until the next start.
-    fn end(&self, state: ShadowState, reason: &str) {
-        if !self.takes.swap(false, Ordering::Relaxed) {
+    fn stop(&self, state: ShadowState, reason: &str) {
+        if !self.is_active.swap(false, Ordering::Relaxed) {
             return;
         }
         {
@@ -253,15 +253,15 @@ impl Shared {
 
     fn next(&self, due: Instant) -> Next {
         let mut queue = lock(&self.queue);
-        let mut napped = false;
+        let mut has_slept = false;
         loop {
-            if !self.takes.load(Ordering::Relaxed) {
+            if !self.is_active.load(Ordering::Relaxed) {
                 return Next::Ended;
             }
             let now = Instant::now();
             if queue.closing.is_some_and(|closing| now > closing.until) {
                 drop(queue);
-                self.end(ShadowState::Behind, "it did not apply its last batches in time when the store was closed");
+                self.stop(ShadowState::Behind, "it did not apply its last batches in time when the store was closed");
                 return Next::Ended;
             }
             if let Some((batch, bytes)) = queue.batches.pop_front() {
@@ -274,14 +274,14 @@ impl Shared {
                 None => {}
             }
             let left = due.saturating_duration_since(now);
-            if !napped {
-                napped = true;
+            if !has_slept {
+                has_slept = true;
                 drop(queue);
-                thread::sleep(NAP.min(left));
+                thread::sleep(IDLE_SLEEP.min(left));
                 queue = lock(&self.queue);
                 continue;
             }
-            queue.asks_to_be_woken = true;
+            queue.needs_wakeup = true;
             let waited = self.more.wait_timeout(queue, left);
             queue = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -292,20 +292,20 @@ impl Shared {
     }
 
     /// Whether the queue is more than a quarter full. The shadow's thread then postpones backfill and comparisons.
-    fn is_pressed(&self) -> bool {
+    fn is_backlogged(&self) -> bool {
         lock(&self.queue).bytes > self.queue_bytes_max / 4
     }
 
     /// Sets the shadow's state, unless the shadow has already stopped.
-    fn reached(&self, state: ShadowState) {
+    fn set_state(&self, state: ShadowState) {
         let mut stats = lock(&self.stats);
         if !stats.state.has_ended() {
             stats.state = state;
         }
     }
 
-    fn note(&self, note: impl FnOnce(&mut ShadowStats)) {
-        note(&mut lock(&self.stats));
+    fn update_stats(&self, update_stats: impl FnOnce(&mut ShadowStats)) {
+        update_stats(&mut lock(&self.stats));
     }
 
     fn compared(&self, compared: Compared) {

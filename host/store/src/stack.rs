@@ -56,12 +56,12 @@ impl fmt::Display for Stack {
 
 /// The options and adapters that the caller wants to open a store with.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct Requested<'a> {
     pub(crate) options: &'a Options,
     pub(crate) adapters: &'a Adapters,
 }
 
-impl Asked<'_> {
+impl Requested<'_> {
     pub(crate) fn stack(&self) -> Stack {
         self.adapters.stack(self.options.engine)
     }

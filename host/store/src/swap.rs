@@ -15,15 +15,15 @@
 //! live = new                       the migration is complete
 //! ```
 
+use crate::beacons::Beacons;
 use crate::chain::Chain;
-use crate::directory::{Home, Marker, reserve};
-use crate::engine::{Engine as Native, KEYS_END, wait_for};
-use crate::error::{OpenError, lacking};
+use crate::directory::{Marker, StoreDirectory, reserve};
+use crate::engine::{Engine as Native, KEYS_END, wait_for_capacity};
+use crate::error::{OpenError, missing_engine};
 use crate::files;
-use crate::floor::Floor;
 use crate::options::Engine;
-use crate::room::{Need, Room};
-use crate::stack::{Asked, Stack};
+use crate::space::{SpaceClass, SpaceMonitor};
+use crate::stack::{Requested, Stack};
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Read, StoreError, Table, Visit};
 use std::fs;
@@ -35,7 +35,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// Progress of a migration to another engine or adapter chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Swapping {
+pub struct SwapProgress {
     pub from: Stack,
     pub to: Stack,
     /// False while the data is copied, and true while the copy is read back for verification.
@@ -43,7 +43,7 @@ pub struct Swapping {
     /// Entries of all tables that the current phase has copied or verified.
     pub entries: u64,
     /// The old engine's estimate of its number of records.
-    pub about: u64,
+    pub records_estimate: u64,
 }
 
 /// The result of a completed and verified migration.
@@ -52,7 +52,7 @@ pub struct Migrated {
     pub from: Stack,
     pub to: Stack,
     /// The entry count and digest of each copied table.
-    pub tables: Vec<TableSum>,
+    pub tables: Vec<TableDigest>,
     /// Size of the old store on disk.
     pub bytes_before: u64,
     /// Size of the new store on disk.
@@ -61,7 +61,7 @@ pub struct Migrated {
 
 /// The entry count and digest of a table. The digest covers unpacked values, so it does not depend on the adapters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TableSum {
+pub struct TableDigest {
     pub table: Table,
     /// Number of keys, including the table's beacon.
     pub entries: u64,
@@ -71,19 +71,19 @@ pub struct TableSum {
 
 /// Recovers from a crash during the swap of the directories. Only renames are needed: the old store becomes `live` if
 /// it matches `asked`, and otherwise the new store does.
-pub(crate) fn resume(home: &Home<'_>, asked: &Stack) -> Result<(), OpenError> {
+pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
-    if !home.has(&replaced)? {
+    if !home.exists(&replaced)? {
         return Ok(());
     }
-    let back = Marker::read(home, &replaced)?.stack == *asked;
-    let lives = home.has(&home.live())?;
-    if back && lives {
+    let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
+    let has_live = home.exists(&home.live())?;
+    if is_reverted && has_live {
         // If `live` and `replaced` both exist, `building` can only be a copy that was never activated.
-        sweep(home)?;
+        remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
-    match (back, lives) {
+    match (is_reverted, has_live) {
         (true, _) => home.rename(&replaced, &home.live()),
         (false, false) => home.rename(&home.building(), &home.live()),
         (false, true) => Ok(()),
@@ -91,26 +91,26 @@ pub(crate) fn resume(home: &Home<'_>, asked: &Stack) -> Result<(), OpenError> {
 }
 
 /// Called when the current store does not open: logs that the store which it replaced is still there.
-pub(crate) fn tell_of_old(home: &Home<'_>) {
+pub(crate) fn log_replaced_store(home: &StoreDirectory<'_>) {
     if let Ok(Marker { stack, .. }) = Marker::read(home, &home.replaced()) {
         tracing::error!("the previous store, of {stack}, is still complete; set storage.adapter back to use it");
     }
 }
 
 /// Deletes `building` and `replaced`. Call this only after the store in `live` has opened.
-pub(crate) fn clear(home: &Home<'_>) -> Result<(), OpenError> {
-    sweep(home)?;
-    if home.has(&home.replaced())? {
+pub(crate) fn remove_old_stores(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
+    remove_building(home)?;
+    if home.exists(&home.replaced())? {
         // Rename before deleting, so that a crash never leaves an incomplete store under the name `replaced`.
         home.rename(&home.replaced(), &home.building())?;
-        sweep(home)?;
+        remove_building(home)?;
     }
     Ok(())
 }
 
-fn sweep(home: &Home<'_>) -> Result<(), OpenError> {
+fn remove_building(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
     let building = home.building();
-    if !home.has(&building)? {
+    if !home.exists(&building)? {
         return Ok(());
     }
     fs::remove_dir_all(&building).and_then(|()| files::sync_directory(home.directory)).map_err(|e| {
@@ -122,39 +122,39 @@ fn sweep(home: &Home<'_>) -> Result<(), OpenError> {
 /// Copies the live store to the requested engine and adapters, and makes the copy the live store. The old store remains
 /// in `replaced` until [`remove_old_stores`].
 pub(crate) fn swap(
-    home: &Home<'_>,
-    made: &Marker,
-    asked: Asked<'_>,
-    watch: &mut dyn FnMut(Swapping) -> bool,
+    home: &StoreDirectory<'_>,
+    marker: &Marker,
+    asked: Requested<'_>,
+    on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<Migrated, OpenError> {
-    let (found, to, options) = (made.stack.clone(), asked.stack(), asked.options);
+    let (found, to, options) = (marker.stack.clone(), asked.stack(), asked.options);
     if let Engine::Component(_) = found.engine
         && !options.has(found.engine)
     {
-        return Err(lacking(home.directory, found.engine));
+        return Err(missing_engine(home.directory, found.engine));
     }
     if !options.has(found.engine) {
         return Err(OpenError::WrongEngine { directory: home.directory.to_owned(), found, asked: to });
     }
     let chain = chain_of(home, &found, asked)?;
     // Free the space of a copy that an earlier attempt left behind.
-    sweep(home)?;
-    let (engine, _) = home.start(&home.live(), made, options).inspect_err(|_| tell_of_old(home))?;
+    remove_building(home)?;
+    let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
     // The live store has opened, so its predecessor can be deleted. That frees the name `replaced` for this swap.
-    clear(home)?;
+    remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
-    let room = Room::new(home.directory.to_owned(), reserve);
-    let free = room.free().map_err(|e| home.store(e))?;
+    let space = SpaceMonitor::new(home.directory.to_owned(), reserve);
+    let free = space.free().map_err(|e| home.store_error(e))?;
     if free < needed.saturating_add(reserve) {
         let directory = home.directory.to_owned();
-        return Err(OpenError::NoRoomToSwap { directory, found, asked: to, needed, reserve, free });
+        return Err(OpenError::NoSpaceToSwap { directory, found, asked: to, needed, reserve, free });
     }
     tracing::info!(from = %found, %to, bytes = needed, "copying the store to another engine");
-    let about = engine.records_estimate();
-    let told = Swapping { from: found.clone(), to: to.clone(), checking: false, entries: 0, about };
+    let records_estimate = engine.records_estimate();
+    let progress = SwapProgress { from: found.clone(), to: to.clone(), checking: false, entries: 0, records_estimate };
     let old = Side { engine: &*engine, chain };
-    let built = build(home, &old, asked, &room, &mut Watch { told, watch }).inspect_err(|_| {
-        if let Err(error) = sweep(home) {
+    let built = build(home, &old, asked, &space, &mut Reporter { progress, on_progress }).inspect_err(|_| {
+        if let Err(error) = remove_building(home) {
             tracing::warn!(%error, "the incomplete copy can't be removed; the next start tries again");
         }
     });
@@ -167,7 +167,7 @@ pub(crate) fn swap(
 }
 
 /// Builds the chain that reads the existing store, from the configured and the previous adapters.
-fn chain_of(home: &Home<'_>, found: &Stack, asked: Asked<'_>) -> Result<Chain, OpenError> {
+fn chain_of(home: &StoreDirectory<'_>, found: &Stack, asked: Requested<'_>) -> Result<Chain, OpenError> {
     let known = || asked.adapters.chain.iter().chain(&asked.adapters.earlier);
     let reader = |form: &String| {
         known().find(|adapter| adapter.form() == form).cloned().ok_or_else(|| OpenError::NoReader {
@@ -199,20 +199,20 @@ impl Read for Side<'_> {
 /// Copies `old` to `building`, reopens and verifies the copy, and syncs its files. Returns the digests of its tables
 /// and its size on disk in bytes.
 fn build(
-    home: &Home<'_>,
+    home: &StoreDirectory<'_>,
     old: &Side<'_>,
-    asked: Asked<'_>,
-    room: &Room,
-    watch: &mut Watch<'_>,
-) -> Result<(Vec<TableSum>, u64), OpenError> {
+    asked: Requested<'_>,
+    space: &SpaceMonitor,
+    reporter: &mut Reporter<'_>,
+) -> Result<(Vec<TableDigest>, u64), OpenError> {
     let copied = home.build(asked, |engine| {
         let new = Side { engine, chain: asked.chain() };
-        copy(home, old, &new, room, watch)
+        copy(home, old, &new, space, reporter)
     })?;
     let building = home.building();
-    fs::copy(home.live().join(Floor::FILE), building.join(Floor::FILE)).map_err(|e| home.io(&e))?;
+    fs::copy(home.live().join(Beacons::FILE), building.join(Beacons::FILE)).map_err(|e| home.io(&e))?;
     let (new, _) = home.start(&building, &Marker::read(home, &building)?, asked.options)?;
-    check(home, &Side { engine: &*new, chain: asked.chain() }, &copied, watch)?;
+    check(home, &Side { engine: &*new, chain: asked.chain() }, &copied, reporter)?;
     let bytes = new.disk_bytes();
     drop(new);
     files::sync_tree(&building).map_err(|e| home.io(&e))?;
@@ -220,24 +220,24 @@ fn build(
 }
 
 /// Reports the progress of a migration to the caller's callback.
-struct Watch<'a> {
-    told: Swapping,
-    watch: &'a mut dyn FnMut(Swapping) -> bool,
+struct Reporter<'a> {
+    progress: SwapProgress,
+    on_progress: &'a mut dyn FnMut(SwapProgress) -> bool,
 }
 
-impl Watch<'_> {
+impl Reporter<'_> {
     /// Adds `entries` to the progress and reports it. Fails if the callback cancels the migration.
-    fn tell(&mut self, home: &Home<'_>, entries: usize) -> Result<(), OpenError> {
-        self.told.entries += entries as u64;
-        if (self.watch)(self.told.clone()) {
+    fn report(&mut self, home: &StoreDirectory<'_>, entries: usize) -> Result<(), OpenError> {
+        self.progress.entries += entries as u64;
+        if (self.on_progress)(self.progress.clone()) {
             return Ok(());
         }
-        let Swapping { from: found, to: asked, .. } = self.told.clone();
+        let SwapProgress { from: found, to: asked, .. } = self.progress.clone();
         Err(OpenError::SwapStopped { directory: home.directory.to_owned(), found, asked })
     }
 }
 
-impl TableSum {
+impl TableDigest {
     fn of(table: Table) -> Self {
         Self { table, entries: 0, digest: 0 }
     }
@@ -252,38 +252,43 @@ impl TableSum {
 
 /// Copies all tables from `old` to `new`, and returns their digests.
 fn copy(
-    home: &Home<'_>,
+    home: &StoreDirectory<'_>,
     old: &Side<'_>,
     new: &Side<'_>,
-    room: &Room,
-    watch: &mut Watch<'_>,
-) -> Result<Vec<TableSum>, OpenError> {
-    let mut sums = Vec::new();
+    space: &SpaceMonitor,
+    reporter: &mut Reporter<'_>,
+) -> Result<Vec<TableDigest>, OpenError> {
+    let mut digests = Vec::new();
     for table in Table::ALL {
-        let mut sum = TableSum::of(table);
+        let mut digest = TableDigest::of(table);
         in_batches(home, old, table, |batch, bytes| {
-            sum.add(&batch);
+            digest.add(&batch);
             let entries = batch.len();
             let put = |(key, value)| Change::Put { table, key, value };
             let batch = batch.into_iter().map(put).collect();
-            room.ask(bytes, Need::Data).and_then(|()| write(new, batch)).map_err(|e| home.store(e))?;
-            watch.tell(home, entries)
+            space.admit(bytes, SpaceClass::Data).and_then(|()| write(new, batch)).map_err(|e| home.store_error(e))?;
+            reporter.report(home, entries)
         })?;
-        sums.push(sum);
+        digests.push(digest);
     }
-    new.engine.sync().map_err(|e| home.store(e))?;
-    Ok(sums)
+    new.engine.sync().map_err(|e| home.store_error(e))?;
+    Ok(digests)
 }
 
 /// Reads the copy back and compares its digests with `copied`. The old store is deleted afterwards, so every byte must
 /// match.
-fn check(home: &Home<'_>, new: &Side<'_>, copied: &[TableSum], watch: &mut Watch<'_>) -> Result<(), OpenError> {
-    (watch.told.checking, watch.told.entries) = (true, 0);
+fn check(
+    home: &StoreDirectory<'_>,
+    new: &Side<'_>,
+    copied: &[TableDigest],
+    reporter: &mut Reporter<'_>,
+) -> Result<(), OpenError> {
+    (reporter.progress.checking, reporter.progress.entries) = (true, 0);
     for copied in copied {
-        let mut found = TableSum::of(copied.table);
+        let mut found = TableDigest::of(copied.table);
         in_batches(home, new, copied.table, |batch, _| {
             found.add(&batch);
-            watch.tell(home, batch.len())
+            reporter.report(home, batch.len())
         })?;
         if found != *copied {
             let (name, put, got) = (copied.table.name(), copied.entries, found.entries);
@@ -296,7 +301,7 @@ fn check(home: &Home<'_>, new: &Side<'_>, copied: &[TableSum], watch: &mut Watch
 
 /// Passes all entries of `table`, including its beacon, to `take` in batches, each with its size in bytes.
 fn in_batches(
-    home: &Home<'_>,
+    home: &StoreDirectory<'_>,
     from: &dyn Read,
     table: Table,
     mut take: impl FnMut(Vec<(Bytes, Bytes)>, u64) -> Result<(), OpenError>,
@@ -316,17 +321,17 @@ fn in_batches(
             }
         }
     })
-    .map_err(|e| home.store(e))?;
+    .map_err(|e| home.store_error(e))?;
     if let Some(error) = failed {
         return Err(error);
     }
-    if let Some(beacon) = from.get(table, KEYS_END).map_err(|e| home.store(e))? {
+    if let Some(beacon) = from.get(table, KEYS_END).map_err(|e| home.store_error(e))? {
         batch.push((Bytes::from_static(KEYS_END), beacon));
     }
     if batch.is_empty() { Ok(()) } else { take(batch, bytes as u64) }
 }
 
 fn write(new: &Side<'_>, batch: Batch) -> Result<(), StoreError> {
-    wait_for(new.engine)?;
+    wait_for_capacity(new.engine)?;
     new.engine.write(new.chain.pack(batch)?)
 }

@@ -14,7 +14,7 @@ const PAUSE_MIN: Duration = Duration::from_micros(500);
 /// Computes the delay of each write, and accumulates delays that are too short to sleep.
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
-    owed: Duration,
+    pending: Duration,
 }
 
 impl Throttle {
@@ -25,12 +25,12 @@ impl Throttle {
     pub(crate) fn charge(&mut self, bytes: u64, pressure: f64) -> Duration {
         let pressure = pressure.clamp(0.0, 1.0);
         let nanos = bytes as f64 * NANOS_PER_BYTE_AT_FULL * pressure * pressure;
-        self.owed = (self.owed + Duration::from_nanos(nanos as u64)).min(PAUSE_MAX);
-        if pressure == 0.0 || self.owed < PAUSE_MIN {
-            self.owed = if pressure == 0.0 { Duration::ZERO } else { self.owed };
+        self.pending = (self.pending + Duration::from_nanos(nanos as u64)).min(PAUSE_MAX);
+        if pressure == 0.0 || self.pending < PAUSE_MIN {
+            self.pending = if pressure == 0.0 { Duration::ZERO } else { self.pending };
             return Duration::ZERO;
         }
-        std::mem::take(&mut self.owed)
+        std::mem::take(&mut self.pending)
     }
 }
 

@@ -1,10 +1,10 @@
 //! Offline operations on a store and its shadow: a full comparison, and the promotion of the shadow to the primary
 //! store.
 
-use crate::compare::{Difference, Place, Side, compare};
-use crate::directory::{Home, Marker};
+use crate::compare::{Cursor, Difference, Side, compare};
+use crate::directory::{Marker, StoreDirectory};
 use crate::engine::Engine as Native;
-use crate::error::{OpenError, lacking};
+use crate::error::{OpenError, missing_engine};
 use crate::files;
 use crate::options::Options;
 use crate::stack::Stack;
@@ -30,7 +30,7 @@ pub struct Verified {
     /// The first differences.
     pub samples: Vec<Difference>,
     /// The primary engine's estimate of its number of records.
-    pub about: u64,
+    pub records_estimate: u64,
     /// Size of the primary store on disk.
     pub store_bytes: u64,
     /// Size of the shadow on disk.
@@ -68,10 +68,10 @@ impl Verified {
 /// # Errors
 /// [`OpenError::NoShadow`] or [`OpenError::ShadowNotInSync`] if there is no shadow to compare with. Other errors if a
 /// store can't be opened or read. Differences are not an error.
-pub fn verify(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
-    let home = Home { directory: &options.directory };
+pub fn verify(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
+    let home = StoreDirectory { directory: &options.directory };
     let _lock = home.lock()?;
-    compare_all(&home, options, watch)
+    compare_all(&home, options, on_progress)
 }
 
 /// Runs [`verify`] and, if there is no difference, makes the shadow the primary store.
@@ -82,19 +82,19 @@ pub fn verify(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Ver
 /// # Errors
 /// The errors of [`verify`], or a failed rename. After a crash, one of the two stores is still complete and can be
 /// opened.
-pub fn promote(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
-    let home = Home { directory: &options.directory };
+pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
+    let home = StoreDirectory { directory: &options.directory };
     let _lock = home.lock()?;
-    let verified = compare_all(&home, options, watch)?;
+    let verified = compare_all(&home, options, on_progress)?;
     if verified.differing() > 0 {
         return Ok(verified);
     }
     let directory = home.shadow();
-    let second = Home { directory: &directory };
+    let shadow_home = StoreDirectory { directory: &directory };
     shadow::take_mark(&home)?;
     // The remaining renames are those of a migration, so the crash recovery in `swap` covers them.
-    swap::clear(&home)?;
-    home.rename(&second.live(), &home.building())?;
+    swap::remove_old_stores(&home)?;
+    home.rename(&shadow_home.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;
     home.rename(&home.live(), &home.replaced())?;
     home.rename(&home.building(), &home.live())?;
@@ -103,40 +103,44 @@ pub fn promote(options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Ve
 }
 
 /// Opens the live store in `home`. Returns its engine, its stack and the number of its last beacon.
-fn start(home: &Home<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
-    let made = Marker::read(home, &home.live())?;
-    if !options.has(made.stack.engine) {
-        return Err(lacking(home.directory, made.stack.engine));
+fn start(home: &StoreDirectory<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
+    let marker = Marker::read(home, &home.live())?;
+    if !options.has(marker.stack.engine) {
+        return Err(missing_engine(home.directory, marker.stack.engine));
     }
-    let (engine, floor) = home.start(&home.live(), &made, options)?;
-    Ok((engine, made.stack, floor.covered_by_sync()))
+    let (engine, beacons) = home.start(&home.live(), &marker, options)?;
+    Ok((engine, marker.stack, beacons.covered_by_sync()))
 }
 
-fn compare_all(home: &Home<'_>, options: &Options, watch: &mut dyn FnMut(&Verified)) -> Result<Verified, OpenError> {
+fn compare_all(
+    home: &StoreDirectory<'_>,
+    options: &Options,
+    on_progress: &mut dyn FnMut(&Verified),
+) -> Result<Verified, OpenError> {
     let directory = home.shadow();
-    let second = Home { directory: &directory };
-    if !home.has(&second.live())? {
+    let shadow_home = StoreDirectory { directory: &directory };
+    if !home.exists(&shadow_home.live())? {
         return Err(OpenError::NoShadow { directory: home.directory.to_owned() });
     }
     let (store, store_stack, beacon) = start(home, options)?;
     if shadow::mark(home)? != Some(beacon) {
-        return Err(OpenError::ShadowNotEven { directory });
+        return Err(OpenError::ShadowNotInSync { directory });
     }
-    let (shadow, shadow_stack, _) = start(&second, options)?;
+    let (shadow, shadow_stack, _) = start(&shadow_home, options)?;
     let mut verified = Verified {
         store: store_stack,
         shadow: shadow_stack,
         tables: Vec::new(),
         samples: Vec::new(),
-        about: store.records_estimate(),
+        records_estimate: store.records_estimate(),
         store_bytes: store.disk_bytes(),
         shadow_bytes: shadow.disk_bytes(),
     };
-    let mut place = Place::default();
-    while let Some(table) = place.table() {
-        let compared = compare(&*store, &*shadow, &mut place, PAGE_BYTES).map_err(|(side, e)| match side {
-            Side::Store => home.store(e),
-            Side::Shadow => second.store(e),
+    let mut cursor = Cursor::default();
+    while let Some(table) = cursor.table() {
+        let compared = compare(&*store, &*shadow, &mut cursor, PAGE_BYTES).map_err(|(side, e)| match side {
+            Side::Store => home.store_error(e),
+            Side::Shadow => shadow_home.store_error(e),
         })?;
         if verified.tables.last().is_none_or(|last| last.table != table) {
             verified.tables.push(TableCompared { table, entries: 0, differing: 0 });
@@ -145,9 +149,9 @@ fn compare_all(home: &Home<'_>, options: &Options, watch: &mut dyn FnMut(&Verifi
             last.entries += compared.entries;
             last.differing += compared.differing.len() as u64;
         }
-        let room = SAMPLES_MAX.saturating_sub(verified.samples.len());
-        verified.samples.extend(compared.differing.into_iter().take(room));
-        watch(&verified);
+        let capacity = SAMPLES_MAX.saturating_sub(verified.samples.len());
+        verified.samples.extend(compared.differing.into_iter().take(capacity));
+        on_progress(&verified);
     }
     Ok(verified)
 }

@@ -112,6 +112,6 @@ pub(crate) fn explain_connect(error: io::Error) -> io::Error {
 
 /// Whether a handshake failed because the other side does not speak TLS, and not because of a certificate.
 #[must_use]
-pub fn is_unspoken(error: &io::Error) -> bool {
+pub fn is_tls_unsupported(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Unsupported
 }

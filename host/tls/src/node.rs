@@ -63,7 +63,7 @@ impl NodeTls {
             );
             return Err(Error::file(&identity.cert, problem));
         }
-        let shared_ca = roots.above(&key.cert[1..]);
+        let shared_ca = roots.parent_ca(&key.cert[1..]);
         let clients = || WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots.store), provider());
         let unusable = |error| Error::file(ca, format!("can't be used: {error}"));
         let required = clients().build().map_err(unusable)?;

@@ -99,7 +99,7 @@ impl Roots {
 
     /// Returns the name of a trusted CA that has signed an intermediate CA. All other intermediates of that CA are then
     /// trusted too.
-    pub(crate) fn above(&self, intermediates: &[CertificateDer<'static>]) -> Option<String> {
+    pub(crate) fn parent_ca(&self, intermediates: &[CertificateDer<'static>]) -> Option<String> {
         let parse = |der| x509_parser::parse_x509_certificate(der).ok().map(|(_, parsed)| parsed);
         let trusted: Vec<_> = self.certificates.iter().filter_map(|der| parse(der.as_ref())).collect();
         let mut all = intermediates.iter().chain(&self.certificates).filter_map(|der| parse(der.as_ref()));

@@ -46,7 +46,7 @@ impl Ca {
 }
 
 /// Runs a handshake. Returns the client's identity as the server sees it, or the error of the side that failed.
-async fn meet(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> io::Result<Stream>) -> String {
+async fn handshake(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> io::Result<Stream>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     match tokio::join!(async { server.accept(port, listener.accept().await.unwrap().0).await }, connect(&address)) {
@@ -59,7 +59,8 @@ async fn meet(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> io::R
 async fn nodes_check_the_ca_and_the_id_and_not_the_host() {
     let ca = Ca::new();
     let (first, second, foreign) = (ca.node(1, "moved.test"), ca.node(2, "moved.test"), Ca::new().node(2, "127.0.0.1"));
-    let call = async |server, expected| meet(server, Port::Peer, async |to| first.connect(to, expected).await).await;
+    let call =
+        async |server, expected| handshake(server, Port::Peer, async |to| first.connect(to, expected).await).await;
     assert_eq!([call(&second, Some(2)).await, call(&second, None).await], ["node 1"; 2]);
     assert_eq!(call(&second, Some(3)).await, "it has the certificate of node 2, not that of node 3");
     assert!(call(&foreign, Some(2)).await.contains("not signed by a trusted CA"));
@@ -78,7 +79,7 @@ async fn clients_check_the_host_and_nodes_check_client_certificates() {
         (&node, Port::Http, None, "the HTTP port"),
     ] {
         let client = ClientTls::new(ca.file.clone(), identity).unwrap();
-        let outcome = meet(server, port, async |to| client.connect(to).await).await;
+        let outcome = handshake(server, port, async |to| client.connect(to).await).await;
         assert!(outcome.contains(expected), "{outcome}");
     }
 }
@@ -146,7 +147,7 @@ async fn a_root_above_the_ca_of_the_cluster_admits_other_clusters_and_is_named()
     let stranger = load(2, &stranger, &[&root]);
     for (cas, is_wide) in [(&[&root][..], true), (&[&production, &root], true), (&[&production], false)] {
         let node = load(1, &node, cas);
-        let outcome = meet(&node, Port::Peer, async |to| stranger.connect(to, None).await).await;
+        let outcome = handshake(&node, Port::Peer, async |to| stranger.connect(to, None).await).await;
         assert_eq!((node.shared_ca.as_deref(), outcome == "node 2"), (is_wide.then_some("CN=root"), is_wide));
     }
     assert_eq!(Ca::new().node(1, "a.test").shared_ca, None);

@@ -2,71 +2,73 @@
 //! change that is based on stale state.
 
 use super::restarts::failing;
-use super::{Action, Decision, Phase, Wish, nodes};
+use super::{Action, ChangeRequest, Decision, Phase, nodes};
 use crate::resource::{Number, Security, Spec};
-use crate::seen::{Cluster, Health, Member, Seen, Stage, Standing};
+use crate::seen::{Cluster, Health, Member, MemberState, Seen, Stage};
 
 /// The maximum number of membership changes in one request.
-const WISHES_MAX: usize = 64;
+const CHANGES_MAX: usize = 64;
 
 /// Replaces a lost member with a new node, or removes the member if it is joining or leaving.
 pub(super) fn replace(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     // A new node can join just as the operator retires its volume. That member must be removed too.
-    let is_given_up = |number: &Number| seen.volumes.get(number).is_some_and(|volume| volume.stage == Stage::Retired);
+    let is_retired = |number: &Number| seen.volumes.get(number).is_some_and(|volume| volume.stage == Stage::Retired);
     let is_lost = |(number, member): &(&Number, &Member)| {
-        spec.lost.contains(number) || is_given_up(number) && !member.is_alive && member.standing != Standing::Up
+        spec.lost.contains(number) || is_retired(number) && !member.is_alive && member.state != MemberState::Up
     };
     let mut lost = cluster.members.iter().filter(is_lost);
-    let (&gone, member) = lost.rfind(|(_, member)| member.standing != Standing::Dead)?;
+    let (&gone, member) = lost.rfind(|(_, member)| member.state != MemberState::Dead)?;
     if member.is_alive {
         if seen.pods.get(&gone).is_none_or(|pod| !matches!(pod.health, Health::Running | Health::Ready)) {
-            return Some(Phase::Replacing.says(format!("waiting until the cluster sees that node {gone} is down")));
+            return Some(Phase::Replacing.report(format!("waiting until the cluster sees that node {gone} is down")));
         }
         let message = format!("node {gone} is in `lost`, but it answers. Stop its pod, or take it out of `lost`");
-        return Some(Phase::LostNodeAlive.says(message));
+        return Some(Phase::LostNodeAlive.report(message));
     }
     let message = format!("replacing node {gone}");
-    if member.standing != Standing::Up {
-        return Phase::Replacing.does(message, change(cluster, [Wish::Forget(gone)]));
+    if member.state != MemberState::Up {
+        return Phase::Replacing.act(message, change(cluster, [ChangeRequest::Forget(gone)]));
     }
     if let Some(&by) = spares(spec, seen, cluster).first() {
-        let wishes = place(seen, cluster, by).into_iter().chain([Wish::Replace { gone, by }]);
+        let changes = place(seen, cluster, by).into_iter().chain([ChangeRequest::Replace { gone, by }]);
         return Phase::Replacing
-            .does(message, [Action::Mark(by, Stage::Member)].into_iter().chain(change(cluster, wishes)));
+            .act(message, [Action::Mark(by, Stage::Member)].into_iter().chain(change(cluster, changes)));
     }
-    match coming(spec, seen, cluster).as_slice() {
-        [] => Phase::Replacing.does(message, [Action::CreateVolume(fresh(spec, seen, cluster), Stage::New)]),
+    match new_nodes(spec, seen, cluster).as_slice() {
+        [] => Phase::Replacing.act(message, [Action::CreateVolume(next_number(spec, seen, cluster), Stage::New)]),
         coming => Some(await_join(Phase::Replacing, seen, coming)),
     }
 }
 
 pub(super) fn await_moves(_: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let departing = [cluster.with(Standing::Leaving), cluster.with(Standing::Dead)].concat();
+    let departing = [cluster.with(MemberState::Leaving), cluster.with(MemberState::Dead)].concat();
     let departs = (!departing.is_empty()).then(|| format!("removing {}", nodes(&departing)));
-    cluster.moving.clone().or(departs).map(|message| Phase::Moving.says(message))
+    cluster.moving.clone().or(departs).map(|message| Phase::Moving.report(message))
 }
 
 /// Retires new nodes that the spec no longer needs. These nodes have no data.
 pub(super) fn cancel(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let wanted = spec.size.saturating_sub(cluster.with(Standing::Up).len());
-    let kept: Vec<_> = coming(spec, seen, cluster).into_iter().take(wanted).collect();
+    let wanted = spec.size.saturating_sub(cluster.with(MemberState::Up).len());
+    let kept: Vec<_> = new_nodes(spec, seen, cluster).into_iter().take(wanted).collect();
     let is_spare = |number: &Number| !kept.contains(number);
     let message = "removing new nodes that are no longer needed";
-    let joined = cluster.with(Standing::Joining).into_iter().filter(is_spare);
-    let wish = |number| if cluster.members[&number].is_alive { Wish::Leave(number) } else { Wish::Forget(number) };
+    let joined = cluster.with(MemberState::Joining).into_iter().filter(is_spare);
+    let removal = |number| {
+        if cluster.members[&number].is_alive { ChangeRequest::Leave(number) } else { ChangeRequest::Forget(number) }
+    };
     let is_unknown = |number: &Number| !cluster.members.contains_key(number);
     let unjoined = seen.volumes_in(&[Stage::New]).filter(is_unknown).filter(is_spare);
     let without_volume =
         seen.pods.keys().copied().filter(is_unknown).filter(|number| !seen.volumes.contains_key(number));
     let stopped = without_volume.flat_map(|number| [Action::DeleteService(number), Action::Stop(number)]);
     let actions = unjoined.map(|number| Action::Mark(number, Stage::Retired)).chain(stopped);
-    Phase::Scaling.does(message, actions.chain(change(cluster, joined.map(wish))))
+    Phase::Scaling.act(message, actions.chain(change(cluster, joined.map(removal))))
 }
 
 /// Accepts all new nodes in one change, together with their zones, so that data moves only once.
 pub(super) fn accept(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let (spares, coming) = (spares(spec, seen, cluster), coming(spec, seen, cluster));
-    if cluster.with(Standing::Up).len() + coming.len() < spec.size {
+    let (spares, coming) = (spares(spec, seen, cluster), new_nodes(spec, seen, cluster));
+    if cluster.with(MemberState::Up).len() + coming.len() < spec.size {
         return None;
     }
     let late: Vec<_> = coming.into_iter().filter(|number| !spares.contains(number)).collect();
@@ -74,28 +76,28 @@ pub(super) fn accept(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Deci
         return Some(await_join(Phase::Scaling, seen, &late));
     }
     let placed = cluster.members.keys().filter_map(|number| place(seen, cluster, *number));
-    let wishes = placed.chain(spares.iter().copied().map(Wish::Accept));
+    let changes = placed.chain(spares.iter().copied().map(ChangeRequest::Accept));
     let marked = spares.iter().map(|number| Action::Mark(*number, Stage::Member));
     let message =
         if spares.is_empty() { "placing the nodes in zones".into() } else { format!("adding {}", nodes(&spares)) };
-    Phase::Scaling.does(message, marked.chain(change(cluster, wishes)))
+    Phase::Scaling.act(message, marked.chain(change(cluster, changes)))
 }
 
 pub(super) fn grow(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let missing = spec.size.saturating_sub(cluster.with(Standing::Up).len() + coming(spec, seen, cluster).len());
-    let numbers: Vec<_> = (fresh(spec, seen, cluster)..).take(missing).collect();
+    let missing = spec.size.saturating_sub(cluster.with(MemberState::Up).len() + new_nodes(spec, seen, cluster).len());
+    let numbers: Vec<_> = (next_number(spec, seen, cluster)..).take(missing).collect();
     let created = numbers.iter().map(|number| Action::CreateVolume(*number, Stage::New));
-    Phase::Scaling.does(format!("creating {}", nodes(&numbers)), created)
+    Phase::Scaling.act(format!("creating {}", nodes(&numbers)), created)
 }
 
 /// Makes the members with the highest numbers leave. All members must be alive, because a member that is down can't
 /// hand over its data.
 pub(super) fn shrink(spec: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let up = cluster.with(Standing::Up);
+    let up = cluster.with(MemberState::Up);
     let can = spec.size >= cluster.copies && cluster.members.values().all(|member| member.is_alive);
     let surplus = up.get(spec.size..).filter(|_| can)?;
     Phase::Scaling
-        .does(format!("removing {}", nodes(surplus)), change(cluster, surplus.iter().copied().map(Wish::Leave)))
+        .act(format!("removing {}", nodes(surplus)), change(cluster, surplus.iter().copied().map(ChangeRequest::Leave)))
 }
 
 /// The last rule: reports members that are down or a refused scale-down, or else adds the user `monitor`.
@@ -104,35 +106,35 @@ pub(super) fn finish(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Deci
     let down = cluster.members.iter().filter(|(number, member)| !member.is_alive || !is_ready(number));
     let down: Vec<_> = down.map(|(number, _)| *number).collect();
     if !down.is_empty() {
-        return failing(seen).or_else(|| Some(Phase::Degraded.says(format!("waiting for {}", nodes(&down)))));
+        return failing(seen).or_else(|| Some(Phase::Degraded.report(format!("waiting for {}", nodes(&down)))));
     }
-    if spec.size < cluster.with(Standing::Up).len() {
+    if spec.size < cluster.with(MemberState::Up).len() {
         let message = format!(
             "a keyspace has {} copies of each key, so {} nodes are too few. Raise `size`, or lower its N with `mks \
              keyspace alter`",
             cluster.copies, spec.size
         );
-        return Some(Phase::ScaleRefused.says(message));
+        return Some(Phase::ScaleRefused.report(message));
     }
     let adds_monitor = spec.security == Security::Managed && cluster.lacks_monitor;
-    Phase::Updating.does("adding the user monitor", adds_monitor.then_some(Action::AddMonitor))
+    Phase::Updating.act("adding the user monitor", adds_monitor.then_some(Action::AddMonitor))
 }
 
-fn change(cluster: &Cluster, wishes: impl IntoIterator<Item = Wish>) -> Option<Action> {
-    let wishes: Vec<_> = wishes.into_iter().take(WISHES_MAX).collect();
-    (!wishes.is_empty()).then_some(Action::Change(wishes, cluster.epoch))
+fn change(cluster: &Cluster, requests: impl IntoIterator<Item = ChangeRequest>) -> Option<Action> {
+    let requests: Vec<_> = requests.into_iter().take(CHANGES_MAX).collect();
+    (!requests.is_empty()).then_some(Action::Change(requests, cluster.epoch))
 }
 
 /// Requests a zone for a member that has none. A zone is set only once, so rescheduling a pod moves no data.
-fn place(seen: &Seen, cluster: &Cluster, number: Number) -> Option<Wish> {
+fn place(seen: &Seen, cluster: &Cluster, number: Number) -> Option<ChangeRequest> {
     let zone = seen.pods.get(&number)?.zone.clone().filter(|_| !cluster.members[&number].has_zone)?;
-    Some(Wish::Place(number, zone))
+    Some(ChangeRequest::Place(number, zone))
 }
 
 /// New nodes that own no partitions yet.
-fn coming(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
+fn new_nodes(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
     let owns_nothing =
-        |number: &Number| cluster.members.get(number).is_none_or(|member| member.standing == Standing::Joining);
+        |number: &Number| cluster.members.get(number).is_none_or(|member| member.state == MemberState::Joining);
     seen.nodes().filter(|number| !spec.lost.contains(number)).filter(owns_nothing).collect()
 }
 
@@ -142,17 +144,17 @@ fn spares(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
         cluster.members.get(number).is_some_and(|member| member.is_alive)
             && seen.pods.get(number).is_some_and(|pod| pod.health == Health::Ready)
     };
-    coming(spec, seen, cluster).into_iter().filter(is_up).collect()
+    new_nodes(spec, seen, cluster).into_iter().filter(is_up).collect()
 }
 
 fn await_join(phase: Phase, seen: &Seen, late: &[Number]) -> Decision {
-    failing(seen).unwrap_or_else(|| phase.says(format!("waiting for {} to join", nodes(late))))
+    failing(seen).unwrap_or_else(|| phase.report(format!("waiting for {} to join", nodes(late))))
 }
 
 /// A node number that is higher than any that this store has used.
-fn fresh(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Number {
+fn next_number(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Number {
     let in_kubernetes =
-        seen.volumes.keys().chain(&seen.vanishing).chain(seen.pods.keys()).chain(seen.services.iter().flatten());
+        seen.volumes.keys().chain(&seen.lost_volumes).chain(seen.pods.keys()).chain(seen.services.iter().flatten());
     in_kubernetes
         .chain(cluster.members.keys())
         .chain(&cluster.removed)

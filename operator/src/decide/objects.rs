@@ -2,85 +2,86 @@
 
 use super::{Action, Decision, Phase, nodes};
 use crate::resource::{Number, Security, Spec};
-use crate::seen::{Freshness, Secret, Seen, Stage, Standing};
+use crate::seen::{Freshness, MemberState, Secret, Seen, Stage};
 
 /// With fewer nodes, a disruption budget of one pod would not protect a quorum.
 const BUDGET_NODES_MIN: usize = 3;
 
 pub(super) fn pause(spec: &Spec, seen: &Seen) -> Option<Decision> {
     if spec.paused {
-        return Some(Phase::Paused.says("the operator changes nothing while `paused` is set"));
+        return Some(Phase::Paused.report("the operator changes nothing while `paused` is set"));
     }
-    seen.invalid.as_ref().map(|reason| Phase::InvalidSpec.says(format!("{reason}. Nothing was changed")))
+    seen.invalid.as_ref().map(|reason| Phase::InvalidSpec.report(format!("{reason}. Nothing was changed")))
 }
 
 pub(super) fn suspend(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let actions = seen.pods.keys().copied().map(Action::Stop).collect();
     spec.suspended
-        .then(|| Decision { actions, ..Phase::Suspended.says("all nodes are stopped, and their volumes stay") })
+        .then(|| Decision { actions, ..Phase::Suspended.report("all nodes are stopped, and their volumes stay") })
 }
 
 /// Creates the cluster key and the CA for a new store, and reports their loss for an existing store.
 ///
 /// With a new key or CA, restarted nodes could not reach the others, and node 1 might bootstrap a second cluster.
-pub(super) fn keep_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
+pub(super) fn require_keys(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let needed = [Some((Secret::Key, "key")), (spec.security == Security::Managed).then_some((Secret::Ca, "ca"))];
     let (secret, suffix) = needed.into_iter().flatten().find(|(secret, _)| !seen.secrets.contains_key(secret))?;
-    if seen.was_founded() {
+    if seen.was_bootstrapped() {
         let message = format!("the Secret NAME-{suffix} is missing, and the store has data. Restore the Secret");
-        return Some(Phase::KeyLost.says(message));
+        return Some(Phase::KeyLost.report(message));
     }
-    Phase::Forming.does("creating the keys", [Action::Issue(secret)])
+    Phase::Forming.act("creating the keys", [Action::Issue(secret)])
 }
 
 /// Reports that all volumes with data are gone, or that the nodes belong to another cluster.
-pub(super) fn keep_data(_: &Spec, seen: &Seen) -> Option<Decision> {
+pub(super) fn report_lost_data(_: &Spec, seen: &Seen) -> Option<Decision> {
     let again = "To begin with an empty store, delete this resource and all its volumes, then apply it again";
-    if let (Some(ours), Some(cluster)) = (&seen.cluster_id, &seen.cluster)
-        && *ours != cluster.id
+    if let (Some(expected), Some(cluster)) = (&seen.cluster_id, &seen.cluster)
+        && *expected != cluster.id
     {
         return Some(
-            Phase::DataLost.says(format!("the nodes belong to cluster {}, not to {ours}. {again}", cluster.id)),
+            Phase::DataLost.report(format!("the nodes belong to cluster {}, not to {expected}. {again}", cluster.id)),
         );
     }
-    let has_none = seen.was_founded() && seen.volumes_in(&[Stage::Member]).next().is_none();
-    has_none.then(|| Phase::DataLost.says(format!("all volumes with data are gone. Restore them. {again}")))
+    let has_none = seen.was_bootstrapped() && seen.volumes_in(&[Stage::Member]).next().is_none();
+    has_none.then(|| Phase::DataLost.report(format!("all volumes with data are gone. Restore them. {again}")))
 }
 
 /// Creates all volumes of a new store before any node starts. Once a volume is in use, a missing volume therefore
 /// counts as lost, and is never created again.
-pub(super) fn found(spec: &Spec, seen: &Seen) -> Option<Decision> {
-    let missing = (1..=spec.size as Number).filter(|number| !seen.was_founded() && !seen.volumes.contains_key(number));
+pub(super) fn bootstrap(spec: &Spec, seen: &Seen) -> Option<Decision> {
+    let missing =
+        (1..=spec.size as Number).filter(|number| !seen.was_bootstrapped() && !seen.volumes.contains_key(number));
     let created = missing.map(|number| Action::CreateVolume(number, Stage::Prepared));
     let marked = seen.volumes_in(&[Stage::Prepared]).map(|number| Action::Mark(number, Stage::Member));
-    Phase::Forming.does("creating the volumes", created).or_else(|| Phase::Forming.does("creating the nodes", marked))
+    Phase::Forming.act("creating the volumes", created).or_else(|| Phase::Forming.act("creating the nodes", marked))
 }
 
 /// Stops nodes that have left the cluster. The volume is marked as retired first. Otherwise the operator would start
 /// the node again while no other node responds.
 pub(super) fn retire(_: &Spec, seen: &Seen) -> Option<Decision> {
     let is_removed = |number: &Number| seen.cluster.as_ref().is_some_and(|cluster| cluster.removed.contains(number));
-    let is_over = |number: &Number| match seen.volumes.get(number) {
+    let is_retired = |number: &Number| match seen.volumes.get(number) {
         Some(volume) => volume.stage == Stage::Retired,
         None => is_removed(number),
     };
     let marked = seen.nodes().filter(is_removed).map(|number| Action::Mark(number, Stage::Retired));
-    let stopped = seen.pods.keys().copied().filter(is_over).map(Action::Stop);
-    let unnamed = seen.services.iter().flatten().copied().filter(is_over).map(Action::DeleteService);
-    Phase::Scaling.does("stopping nodes that have left; their volumes stay", marked.chain(stopped).chain(unnamed))
+    let stopped = seen.pods.keys().copied().filter(is_retired).map(Action::Stop);
+    let unnamed = seen.services.iter().flatten().copied().filter(is_retired).map(Action::DeleteService);
+    Phase::Scaling.act("stopping nodes that have left; their volumes stay", marked.chain(stopped).chain(unnamed))
 }
 
 /// Renews a certificate that is due, even while a lost disk or a missing certificate waits for the user.
 pub(super) fn renew(_: &Spec, seen: &Seen) -> Option<Decision> {
     let (secret, _) = seen.secrets.iter().find(|(_, freshness)| **freshness == Freshness::Due)?;
-    Phase::Updating.does("renewing certificates", [Action::Issue(*secret)])
+    Phase::Updating.act("renewing certificates", [Action::Issue(*secret)])
 }
 
 /// Reports lost volumes, and does not create them again. The cluster would reject an empty node with an old number, and
 /// only the user knows whether the disk can be restored.
 pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let members = seen.cluster.iter().flat_map(|cluster| &cluster.members);
-    let holders = members.filter(|(_, member)| member.standing != Standing::Dead).map(|(number, _)| number);
+    let holders = members.filter(|(_, member)| member.state != MemberState::Dead).map(|(number, _)| number);
     let is_lost = |number: &Number| !seen.volumes.contains_key(number) && !spec.lost.contains(number);
     let mut lost: Vec<_> = seen.pods.keys().chain(holders).copied().filter(is_lost).collect();
     lost.sort_unstable();
@@ -90,12 +91,12 @@ pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
          other copies",
         nodes(&lost)
     );
-    (!lost.is_empty()).then(|| Phase::DiskLost.says(message))
+    (!lost.is_empty()).then(|| Phase::DiskLost.report(message))
 }
 
 /// Creates missing certificates, Services, the disruption budget and pods. Services come before pods, so that no node
 /// looks up a DNS name that does not exist yet.
-pub(super) fn complete(spec: &Spec, seen: &Seen) -> Option<Decision> {
+pub(super) fn create_missing(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
     let users = [Some(Secret::Admin), (spec.security == Security::Managed).then_some(Secret::Monitor)];
     let needed = users.into_iter().flatten().chain(seen.nodes().map(Secret::Node));
@@ -107,7 +108,7 @@ pub(super) fn complete(spec: &Spec, seen: &Seen) -> Option<Decision> {
             _ => ("admin".to_owned(), "mks:user:admin".to_owned()),
         };
         let message = format!("create the Secret NAME-{name} with tls.crt, tls.key and ca.crt, for the URI {uri}");
-        return Some(Phase::SecretMissing.says(message));
+        return Some(Phase::SecretMissing.report(message));
     }
     let services = [None].into_iter().chain(seen.nodes().map(Some)).filter(|service| !seen.services.contains(service));
     let wants_budget = seen.nodes().count().max(spec.size) >= BUDGET_NODES_MIN;
@@ -116,10 +117,10 @@ pub(super) fn complete(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let recorded = seen.nodes().next_back().filter(|last| *last > seen.highest).map(Action::Record);
     let actions =
         recorded.into_iter().chain(missing.into_iter().map(Action::Issue)).chain(services.map(Action::CreateService));
-    phase.does("creating pods, Services and certificates", actions.chain(budget).chain(started.map(Action::Start)))
+    phase.act("creating pods, Services and certificates", actions.chain(budget).chain(started.map(Action::Start)))
 }
 
 pub(super) fn expand(_: &Spec, seen: &Seen) -> Option<Decision> {
     let small = seen.nodes().filter(|number| seen.volumes[number].is_small);
-    Phase::Updating.does("expanding the volumes", small.map(Action::Expand))
+    Phase::Updating.act("expanding the volumes", small.map(Action::Expand))
 }

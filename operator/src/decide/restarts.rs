@@ -14,25 +14,25 @@ pub(super) fn repair(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let failing = outdated(spec, seen).find(|(_, pod)| matches!(pod.health, Health::Failing(_)));
     let (number, _) =
         failing.or_else(|| outdated(spec, seen).find(|(_, pod)| is_safe && pod.health != Health::Ready))?;
-    Phase::Restarting.does(format!("updating node {number}, which does not serve"), [Action::Restart(number)])
+    Phase::Restarting.act(format!("updating node {number}, which does not serve"), [Action::Restart(number)])
 }
 
 /// Restarts the next outdated node. The leader of the epoch log restarts last, so a rollout causes only one election.
 pub(super) fn roll(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let (number, _) = outdated(spec, seen).max_by_key(|(number, _)| (cluster.leader != Some(*number), *number))?;
     let all_serve = wanted(spec, seen).all(|(_, pod)| pod.health == Health::Ready);
-    if !all_serve || !cluster.is_calm {
+    if !all_serve || !cluster.is_stable {
         let message = format!("node {number} restarts when all nodes serve and have caught up");
-        return failing(seen).or_else(|| Some(Phase::Restarting.says(message)));
+        return failing(seen).or_else(|| Some(Phase::Restarting.report(message)));
     }
-    Phase::Restarting.does(format!("restarting node {number}"), [Action::Restart(number)])
+    Phase::Restarting.act(format!("restarting node {number}"), [Action::Restart(number)])
 }
 
 /// Reports the first pod that can't start, with the reason.
 pub(super) fn failing(seen: &Seen) -> Option<Decision> {
     seen.pods.iter().find_map(|(number, pod)| match &pod.health {
         Health::Pending(reason) | Health::Failing(reason) if seen.volumes.contains_key(number) => {
-            Some(Phase::NodeFails.says(format!("node {number} does not start: {reason}")))
+            Some(Phase::NodeFails.report(format!("node {number} does not start: {reason}")))
         }
         _ => None,
     })

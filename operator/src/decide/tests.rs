@@ -5,7 +5,7 @@ mod world;
 
 use super::*;
 use crate::resource::Security;
-use crate::seen::{Freshness, Health, Member, Pod, Standing, Volume};
+use crate::seen::{Freshness, Health, Member, MemberState, Pod, Volume};
 
 const EPOCH: u64 = 9;
 
@@ -22,7 +22,7 @@ impl Case {
             epoch: EPOCH,
             leader: Some(1),
             copies: 3,
-            is_calm: true,
+            is_stable: true,
             ..Cluster::default()
         };
         let seen = Seen {
@@ -35,16 +35,16 @@ impl Case {
             ..Seen::default()
         };
         let mut case = Self { spec: Spec { size: size as usize, ..Spec::default() }, seen };
-        (1..=size).for_each(|number| case.add(number, Stage::Member, Some(Standing::Up)));
+        (1..=size).for_each(|number| case.add(number, Stage::Member, Some(MemberState::Up)));
         case
     }
 
-    fn add(&mut self, number: Number, stage: Stage, standing: Option<Standing>) {
+    fn add(&mut self, number: Number, stage: Stage, state: Option<MemberState>) {
         self.seen.volumes.insert(number, Volume { stage, is_small: false });
         self.seen.services.insert(Some(number));
         self.seen.highest = number.max(self.seen.highest);
         self.seen.pods.insert(number, Pod { revision: "now".into(), health: Health::Ready, zone: None });
-        let member = standing.map(|standing| (number, Member { standing, is_alive: true, has_zone: false }));
+        let member = state.map(|state| (number, Member { state, is_alive: true, has_zone: false }));
         self.cluster().members.extend(member);
     }
 
@@ -58,64 +58,64 @@ impl Case {
 
     fn kill(&mut self, number: Number) {
         self.cluster().members.get_mut(&number).unwrap().is_alive = false;
-        self.cluster().is_calm = false;
+        self.cluster().is_stable = false;
         self.pod(number).health = Health::Starting;
     }
 
     #[track_caller]
-    fn gives(&self, phase: Phase, actions: &[Action]) -> String {
+    fn assert_decides(&self, phase: Phase, actions: &[Action]) -> String {
         let decision = next(&self.spec, &self.seen);
         assert_eq!((decision.phase, &*decision.actions), (phase, actions), "{}", decision.message);
         decision.message
     }
 }
 
-fn change(wishes: &[Wish]) -> Action {
-    Action::Change(wishes.to_vec(), EPOCH)
+fn change(requests: &[ChangeRequest]) -> Action {
+    Action::Change(requests.to_vec(), EPOCH)
 }
 
 #[test]
 fn a_store_that_matches_its_spec_is_available() {
-    Case::of(3).gives(Phase::Available, &[]);
+    Case::of(3).assert_decides(Phase::Available, &[]);
 }
 
 #[test]
 fn a_paused_store_and_one_with_a_wrong_spec_stay_as_they_are() {
     let mut case = Case::of(3);
     (case.spec.size, case.seen.invalid) = (5, Some("config.node.id is set by the operator".into()));
-    case.gives(Phase::InvalidSpec, &[]);
+    case.assert_decides(Phase::InvalidSpec, &[]);
     case.spec.paused = true;
-    case.gives(Phase::Paused, &[]);
+    case.assert_decides(Phase::Paused, &[]);
 }
 
 #[test]
 fn a_suspended_store_stops_its_pods_and_starts_them_again() {
     let mut case = Case::of(3);
     case.spec.suspended = true;
-    case.gives(Phase::Suspended, &[1, 2, 3].map(Action::Stop));
+    case.assert_decides(Phase::Suspended, &[1, 2, 3].map(Action::Stop));
     (case.spec.suspended, case.seen.cluster) = (false, None);
     case.seen.pods.clear();
-    case.gives(Phase::Updating, &[1, 2, 3].map(Action::Start));
+    case.assert_decides(Phase::Updating, &[1, 2, 3].map(Action::Start));
 }
 
 #[test]
 fn keys_are_made_only_for_a_store_without_data() {
     let mut case = Case::of(3);
     case.spec.security = Security::Managed;
-    assert!(case.gives(Phase::KeyLost, &[]).contains("-ca "));
+    assert!(case.assert_decides(Phase::KeyLost, &[]).contains("-ca "));
     case.seen = Seen { volumes: case.seen.volumes, ..Seen::default() };
-    assert!(case.gives(Phase::KeyLost, &[]).contains("-key "));
+    assert!(case.assert_decides(Phase::KeyLost, &[]).contains("-key "));
     case.seen.volumes.clear();
-    case.gives(Phase::Forming, &[Action::Issue(Secret::Key)]);
+    case.assert_decides(Phase::Forming, &[Action::Issue(Secret::Key)]);
 }
 
 #[test]
 fn a_second_cluster_is_neither_bootstrapped_nor_adopted() {
     let mut case = Case::of(3);
     case.cluster().id = "another".into();
-    case.gives(Phase::DataLost, &[]);
+    case.assert_decides(Phase::DataLost, &[]);
     case.seen = Seen { cluster_id: case.seen.cluster_id, secrets: case.seen.secrets, ..Seen::default() };
-    case.gives(Phase::DataLost, &[]);
+    case.assert_decides(Phase::DataLost, &[]);
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn all_volumes_of_a_new_store_exist_before_one_is_used() {
     case.seen = Seen { secrets: case.seen.secrets, ..Seen::default() };
     let prepared = Volume { stage: Stage::Prepared, is_small: false };
     case.seen.volumes.insert(1, prepared);
-    case.gives(Phase::Forming, &[Action::CreateVolume(2, Stage::Prepared)]);
+    case.assert_decides(Phase::Forming, &[Action::CreateVolume(2, Stage::Prepared)]);
     case.seen.volumes.insert(2, prepared);
-    case.gives(Phase::Forming, &[1, 2].map(|number| Action::Mark(number, Stage::Member)));
+    case.assert_decides(Phase::Forming, &[1, 2].map(|number| Action::Mark(number, Stage::Member)));
 }
 
 #[test]
@@ -134,9 +134,9 @@ fn a_node_that_has_left_is_marked_and_then_stopped() {
     let mut case = Case::of(3);
     case.add(4, Stage::Member, None);
     case.cluster().removed.insert(4);
-    case.gives(Phase::Scaling, &[Action::Mark(4, Stage::Retired)]);
+    case.assert_decides(Phase::Scaling, &[Action::Mark(4, Stage::Retired)]);
     case.add(4, Stage::Retired, None);
-    case.gives(Phase::Scaling, &[Action::Stop(4), Action::DeleteService(4)]);
+    case.assert_decides(Phase::Scaling, &[Action::Stop(4), Action::DeleteService(4)]);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn certificates_are_renewed_also_while_a_disk_is_lost() {
     let mut case = Case::of(3);
     case.seen.volumes.remove(&2);
     case.seen.secrets.insert(Secret::Node(1), Freshness::Due);
-    case.gives(Phase::Updating, &[Action::Issue(Secret::Node(1))]);
+    case.assert_decides(Phase::Updating, &[Action::Issue(Secret::Node(1))]);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_lost_disk_is_reported_and_nothing_else_happens() {
     let mut case = Case::of(3);
     (case.spec.size, case.seen.revision) = (5, "new".into());
     case.seen.volumes.remove(&2);
-    assert!(case.gives(Phase::DiskLost, &[]).contains("node 2 "));
+    assert!(case.assert_decides(Phase::DiskLost, &[]).contains("node 2 "));
 }
 
 #[test]
@@ -163,21 +163,24 @@ fn a_node_gets_its_certificate_and_its_service_before_its_pod() {
     case.seen.secrets.extend(secrets.map(|secret| (secret, Freshness::Fresh)));
     case.seen.services.remove(&Some(3));
     case.seen.pods.remove(&3);
-    case.gives(Phase::Updating, &[Action::Issue(Secret::Node(3)), Action::CreateService(Some(3)), Action::Start(3)]);
+    case.assert_decides(
+        Phase::Updating,
+        &[Action::Issue(Secret::Node(3)), Action::CreateService(Some(3)), Action::Start(3)],
+    );
     case.spec.security = Security::External;
-    assert!(case.gives(Phase::SecretMissing, &[]).contains("mks:node:3"));
+    assert!(case.assert_decides(Phase::SecretMissing, &[]).contains("mks:node:3"));
 }
 
 #[test]
 fn a_store_of_fewer_than_three_nodes_has_no_budget() {
-    Case::of(2).gives(Phase::Updating, &[Action::SetBudget(false)]);
+    Case::of(2).assert_decides(Phase::Updating, &[Action::SetBudget(false)]);
 }
 
 #[test]
 fn small_volumes_are_expanded() {
     let mut case = Case::of(3);
     case.seen.volumes.get_mut(&2).unwrap().is_small = true;
-    case.gives(Phase::Updating, &[Action::Expand(2)]);
+    case.assert_decides(Phase::Updating, &[Action::Expand(2)]);
 }
 
 #[test]
@@ -186,10 +189,10 @@ fn a_bad_config_stops_at_one_node_and_its_correction_reaches_that_node() {
     case.seen.revision = "typo".into();
     *case.pod(3) = Pod { revision: "typo".into(), health: Health::Failing("unknown field".into()), zone: None };
     case.kill(2);
-    assert!(case.gives(Phase::NodeFails, &[]).contains("node 3 does not start: unknown field"));
+    assert!(case.assert_decides(Phase::NodeFails, &[]).contains("node 3 does not start: unknown field"));
     (case.seen.revision, case.seen.cluster) = ("now".into(), None);
     case.pod(2).health = Health::Running;
-    case.gives(Phase::Restarting, &[Action::Restart(3)]);
+    case.assert_decides(Phase::Restarting, &[Action::Restart(3)]);
 }
 
 #[test]
@@ -197,84 +200,87 @@ fn without_a_leader_no_node_is_restarted_and_no_member_changes() {
     let mut case = Case::of(3);
     (case.spec.size, case.seen.revision) = (5, "new".into());
     case.cluster().leader = None;
-    case.gives(Phase::Degraded, &[]);
+    case.assert_decides(Phase::Degraded, &[]);
     case.seen.cluster_id = None;
-    case.gives(Phase::Forming, &[]);
+    case.assert_decides(Phase::Forming, &[]);
 }
 
 #[test]
 fn a_lost_node_is_replaced_under_a_new_number_even_during_a_move() {
     let mut case = Case::of(3);
     case.spec.lost.insert(2);
-    case.gives(Phase::LostNodeAlive, &[]);
+    case.assert_decides(Phase::LostNodeAlive, &[]);
     case.kill(2);
     (case.cluster().removed, case.cluster().moving) = ([6].into(), Some("waiting for node 2".into()));
-    case.gives(Phase::Replacing, &[Action::CreateVolume(7, Stage::New)]);
+    case.assert_decides(Phase::Replacing, &[Action::CreateVolume(7, Stage::New)]);
     case.add(7, Stage::New, None);
-    case.gives(Phase::Replacing, &[]);
-    case.add(7, Stage::New, Some(Standing::Joining));
-    case.gives(Phase::Replacing, &[Action::Mark(7, Stage::Member), change(&[Wish::Replace { gone: 2, by: 7 }])]);
+    case.assert_decides(Phase::Replacing, &[]);
+    case.add(7, Stage::New, Some(MemberState::Joining));
+    case.assert_decides(
+        Phase::Replacing,
+        &[Action::Mark(7, Stage::Member), change(&[ChangeRequest::Replace { gone: 2, by: 7 }])],
+    );
 }
 
 #[test]
 fn a_move_ends_before_the_next_change() {
     let mut case = Case::of(3);
     (case.spec.size, case.cluster().moving) = (5, Some("12 of 100 partitions are left".into()));
-    assert_eq!(case.gives(Phase::Moving, &[]), "12 of 100 partitions are left");
+    assert_eq!(case.assert_decides(Phase::Moving, &[]), "12 of 100 partitions are left");
 }
 
 #[test]
 fn new_nodes_that_are_no_longer_needed_are_removed() {
     let mut case = Case::of(3);
-    case.add(4, Stage::New, Some(Standing::Joining));
+    case.add(4, Stage::New, Some(MemberState::Joining));
     case.add(5, Stage::New, None);
-    case.gives(Phase::Scaling, &[Action::Mark(5, Stage::Retired), change(&[Wish::Leave(4)])]);
+    case.assert_decides(Phase::Scaling, &[Action::Mark(5, Stage::Retired), change(&[ChangeRequest::Leave(4)])]);
 }
 
 #[test]
 fn a_member_missing_from_a_stale_report_is_not_removed() {
     let mut case = Case::of(3);
     case.add(4, Stage::Member, None);
-    case.gives(Phase::Scaling, &[]);
+    case.assert_decides(Phase::Scaling, &[]);
 }
 
 #[test]
 fn new_nodes_are_placed_and_accepted_together() {
     let mut case = Case::of(3);
     case.spec.size = 5;
-    case.gives(Phase::Scaling, &[4, 5].map(|number| Action::CreateVolume(number, Stage::New)));
-    case.add(4, Stage::New, Some(Standing::Joining));
+    case.assert_decides(Phase::Scaling, &[4, 5].map(|number| Action::CreateVolume(number, Stage::New)));
+    case.add(4, Stage::New, Some(MemberState::Joining));
     case.add(5, Stage::New, None);
-    case.gives(Phase::Scaling, &[]);
-    case.add(5, Stage::New, Some(Standing::Joining));
+    case.assert_decides(Phase::Scaling, &[]);
+    case.add(5, Stage::New, Some(MemberState::Joining));
     case.pod(5).zone = Some("b".into());
-    let accepted = change(&[Wish::Place(5, "b".into()), Wish::Accept(4), Wish::Accept(5)]);
-    case.gives(Phase::Scaling, &[Action::Mark(4, Stage::Member), Action::Mark(5, Stage::Member), accepted]);
+    let accepted = change(&[ChangeRequest::Place(5, "b".into()), ChangeRequest::Accept(4), ChangeRequest::Accept(5)]);
+    case.assert_decides(Phase::Scaling, &[Action::Mark(4, Stage::Member), Action::Mark(5, Stage::Member), accepted]);
 }
 
 #[test]
 fn the_highest_numbers_leave_if_enough_owners_stay() {
     let mut case = Case::of(5);
     case.spec.size = 3;
-    case.gives(Phase::Scaling, &[change(&[Wish::Leave(4), Wish::Leave(5)])]);
+    case.assert_decides(Phase::Scaling, &[change(&[ChangeRequest::Leave(4), ChangeRequest::Leave(5)])]);
     case.spec.size = 2;
-    case.gives(Phase::ScaleRefused, &[]);
+    case.assert_decides(Phase::ScaleRefused, &[]);
     case.spec.size = 3;
     case.kill(5);
-    case.gives(Phase::Degraded, &[]);
+    case.assert_decides(Phase::Degraded, &[]);
 }
 
 #[test]
 fn one_node_restarts_at_a_time_and_the_leader_last() {
     let mut case = Case::of(3);
     (case.seen.revision, case.cluster().leader) = ("new".into(), Some(3));
-    case.gives(Phase::Restarting, &[Action::Restart(2)]);
+    case.assert_decides(Phase::Restarting, &[Action::Restart(2)]);
     *case.pod(2) = Pod { revision: "new".into(), health: Health::Running, zone: None };
-    case.gives(Phase::Restarting, &[]);
-    (case.pod(2).health, case.cluster().is_calm) = (Health::Ready, false);
-    case.gives(Phase::Restarting, &[]);
-    case.cluster().is_calm = true;
-    case.gives(Phase::Restarting, &[Action::Restart(1)]);
+    case.assert_decides(Phase::Restarting, &[]);
+    (case.pod(2).health, case.cluster().is_stable) = (Health::Ready, false);
+    case.assert_decides(Phase::Restarting, &[]);
+    case.cluster().is_stable = true;
+    case.assert_decides(Phase::Restarting, &[Action::Restart(1)]);
 }
 
 #[test]

@@ -9,10 +9,10 @@ async fn a_deleted_volume_is_reported_and_its_node_is_replaced_once_marked_lost(
     store.apply("size: 3");
     store.reaches("Available").await;
     let writer = Writer::start(&store, RETRIES);
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     store.kubectl("delete pvc/store-2 pod/store-2-0");
     store.reaches("DiskLost").await;
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     assert_eq!(store.kubectl("get pvc -o name"), "persistentvolumeclaim/store-1\npersistentvolumeclaim/store-3\n");
     store.apply("size: 3, lost: [2]");
     assert_eq!(store.reaches_with("Available", 2).await.nodes, [1, 3, 4]);
@@ -46,7 +46,7 @@ async fn a_kubernetes_node_is_drained_and_another_one_is_killed_and_returns() {
     let number = killed.trim_start_matches("node-");
     shell(&format!("deploy/kubernetes/kube-local stop-node {number}"));
     store.eventually("Kubernetes has noticed", async || store.ready_pods().await == 2).await;
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     shell(&format!("deploy/kubernetes/kube-local start-node {number}"));
     store.eventually("the pod is back", async || store.ready_pods().await == 3).await;
     store.reaches("Available").await;
@@ -60,8 +60,8 @@ async fn three_nodes_run_without_the_operator_and_come_back_together() {
     store.kubectl(r#"create secret generic store-key --from-literal=cluster.key="$(openssl rand -hex 32)""#);
     store.kubectl("apply -f deploy/kubernetes/three-nodes.yaml");
     let writer = Writer::start(&store, OUTAGE);
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     store.kubectl("delete pods --all");
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     writer.check().await;
 }

@@ -12,7 +12,7 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 
 /// The limit for each wait. It only turns a hang into a failure.
-const PATIENCE: Duration = Duration::from_secs(400);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Runs a script at the root of the repository. Returns its output, or its errors.
 pub(crate) fn try_shell(script: &str, input: &str) -> Result<String, String> {
@@ -106,7 +106,7 @@ impl Store {
     pub(crate) async fn eventually(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
         let begun = Instant::now();
         while !holds().await {
-            assert!(begun.elapsed() < PATIENCE, "timed out waiting for: {what}");
+            assert!(begun.elapsed() < WAIT_TIMEOUT, "timed out waiting for: {what}");
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
         println!("{:4} s  {what}, after {} s", self.begun.elapsed().as_secs(), begun.elapsed().as_secs());

@@ -69,9 +69,9 @@ async fn data_survives_the_deletion_of_all_pods_and_of_the_resource() {
     store.apply("size: 3");
     let cluster = store.reaches("Available").await.cluster;
     let writer = Writer::start(&store, OUTAGE);
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     store.kubectl("delete pods --all");
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
 
     let key = store.kubectl(r"get secret store-key -o jsonpath='{.data.cluster\.key}' | base64 -d");
     store.kubectl("delete mks/store secret/store-key");
@@ -81,7 +81,7 @@ async fn data_survives_the_deletion_of_all_pods_and_of_the_resource() {
     assert_eq!(store.kubectl("get statefulsets,secrets -o name"), "");
     store.kubectl(&format!("create secret generic store-key --from-literal=cluster.key={key}"));
     assert_eq!(store.reaches("Available").await.cluster, cluster);
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     writer.check().await;
 }
 
@@ -100,10 +100,10 @@ async fn a_store_waits_for_the_certificates_of_its_user_and_can_be_suspended() {
     }
     store.reaches("Available").await;
     let writer = Writer::start(&store, OUTAGE);
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     store.apply("size: 1, security: External, suspended: true");
     store.eventually("the pod is gone", async || store.pod_ids().await.is_empty()).await;
     store.apply("size: 1, security: External");
-    writer.goes_on(&store).await;
+    writer.await_progress(&store).await;
     writer.check().await;
 }

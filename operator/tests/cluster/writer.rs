@@ -23,12 +23,12 @@ pub(crate) struct Writer {
     _files: TempDir,
 }
 
-async fn patiently<T>(patience: Duration, request: impl AsyncFn() -> Result<T, mks_client::Error>) -> T {
+async fn retry<T>(timeout: Duration, request: impl AsyncFn() -> Result<T, mks_client::Error>) -> T {
     let begun = Instant::now();
     loop {
         match request().await {
             Ok(answer) => return answer,
-            Err(error) => assert!(begun.elapsed() < patience, "a request fails after retries: {error}"),
+            Err(error) => assert!(begun.elapsed() < timeout, "a request fails after retries: {error}"),
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -36,7 +36,7 @@ async fn patiently<T>(patience: Duration, request: impl AsyncFn() -> Result<T, m
 
 impl Writer {
     /// Starts writing, with the certificate of `admin` if the store has one.
-    pub(crate) fn start(store: &Store, patience: Duration) -> Self {
+    pub(crate) fn start(store: &Store, timeout: Duration) -> Self {
         let (files, mut credentials) = (TempDir::new().unwrap(), Credentials::default());
         if store.kubectl("get secrets").contains("store-admin") {
             let [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| {
@@ -54,7 +54,7 @@ impl Writer {
             let mut longest = Duration::ZERO;
             while !stopped.load(Ordering::Relaxed) {
                 let (begun, text) = (Instant::now(), count.load(Ordering::Relaxed).to_string());
-                patiently(patience, async || writes.put(put_request(key("", text.clone()), text.clone())).await).await;
+                retry(timeout, async || writes.put(put_request(key("", text.clone()), text.clone())).await).await;
                 count.fetch_add(1, Ordering::Relaxed);
                 longest = longest.max(begun.elapsed());
                 tokio::time::sleep(PAUSE).await;
@@ -68,7 +68,7 @@ impl Writer {
     }
 
     /// Waits until two more writes are acknowledged, so one of them began after this call.
-    pub(crate) async fn goes_on(&self, store: &Store) {
+    pub(crate) async fn await_progress(&self, store: &Store) {
         let before = self.acknowledged.load(Ordering::Relaxed);
         let has_written = async || self.acknowledged.load(Ordering::Relaxed) > before + 1 || self.task.is_finished();
         store.eventually("writes are acknowledged", has_written).await;
@@ -81,7 +81,7 @@ impl Writer {
         println!("{count} writes, of which the longest took {longest:?}");
         assert!(count > 0);
         for text in (0..count).map(|number| number.to_string()) {
-            let found = patiently(RETRIES, async || self.client.get(get_request(key("", text.clone()))).await).await;
+            let found = retry(RETRIES, async || self.client.get(get_request(key("", text.clone()))).await).await;
             assert_eq!(found.version.map(|version| version.value), Some(text.into()), "an acknowledged write is lost");
         }
         count

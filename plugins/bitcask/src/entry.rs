@@ -83,7 +83,7 @@ fn hash(bytes: &[u8]) -> [u8; 4] {
 }
 
 /// Verifies the checksum of the header and key. Returns false if `bytes` ends before the key does.
-pub(crate) fn is_whole(bytes: &[u8], head: &Head) -> bool {
+pub(crate) fn is_head_valid(bytes: &[u8], head: &Head) -> bool {
     bytes.get(4..head.value_at()).is_some_and(|rest| hash(rest) == bytes[..4])
 }
 
@@ -116,7 +116,7 @@ fn push_raw(out: &mut Vec<u8>, (kind, is_last): (u8, bool), table: u8, key: &[u8
     out.extend_from_slice(&(key.len() as u16).to_le_bytes());
     out.extend_from_slice(&[table, kind | if is_last { LAST } else { 0 }]);
     out.extend_from_slice(key);
-    seal(&mut out[start..]);
+    set_head_checksum(&mut out[start..]);
     out.extend_from_slice(value);
 }
 
@@ -125,10 +125,10 @@ pub(crate) fn push_copy(out: &mut Vec<u8>, entry: &[u8], head: &Head) {
     let start = out.len();
     out.extend_from_slice(entry);
     out[start + HEAD_BYTES - 1] |= if value(entry, head).is_some() { LAST } else { LAST | DAMAGED };
-    seal(&mut out[start..start + head.value_at()]);
+    set_head_checksum(&mut out[start..start + head.value_at()]);
 }
 
-fn seal(head_and_key: &mut [u8]) {
+fn set_head_checksum(head_and_key: &mut [u8]) {
     let head = hash(&head_and_key[4..]);
     head_and_key[..4].copy_from_slice(&head);
 }

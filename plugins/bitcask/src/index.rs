@@ -13,7 +13,7 @@ const LEAF_BYTES_MAX: usize = 16 << 10;
 
 /// The location of an entry in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     /// The number of the segment.
     pub(crate) segment: u32,
     /// The offset of the entry in the segment.
@@ -33,7 +33,7 @@ pub(crate) struct Index {
 struct Leaf {
     keys: Vec<u8>,
     ends: Vec<u32>,
-    places: Vec<Place>,
+    locations: Vec<Location>,
 }
 
 impl Leaf {
@@ -42,13 +42,13 @@ impl Leaf {
         &self.keys[start..self.ends[i] as usize]
     }
 
-    fn entries(&self) -> impl Iterator<Item = (&[u8], Place)> {
-        (0..self.places.len()).map(|i| (self.key(i), self.places[i]))
+    fn entries(&self) -> impl Iterator<Item = (&[u8], Location)> {
+        (0..self.locations.len()).map(|i| (self.key(i), self.locations[i]))
     }
 
     /// Binary search. Returns `Ok` with the position of the key, or `Err` with the position at which to insert it.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.places.len());
+        let (mut low, mut high) = (0, self.locations.len());
         while low < high {
             let middle = low.midpoint(high);
             match self.key(middle).cmp(key) {
@@ -60,38 +60,38 @@ impl Leaf {
         Err(low)
     }
 
-    fn insert(&mut self, i: usize, key: &[u8], place: Place) {
+    fn insert(&mut self, i: usize, key: &[u8], location: Location) {
         let start = if i == 0 { 0 } else { self.ends[i - 1] as usize };
         self.keys.splice(start..start, key.iter().copied());
         self.ends.insert(i, start as u32);
         self.ends[i..].iter_mut().for_each(|end| *end += key.len() as u32);
-        self.places.insert(i, place);
+        self.locations.insert(i, location);
     }
 
-    fn remove(&mut self, i: usize) -> Place {
+    fn remove(&mut self, i: usize) -> Location {
         let (start, end) = (self.ends[i] as usize - self.key(i).len(), self.ends[i] as usize);
         self.keys.drain(start..end);
         self.ends.remove(i);
         self.ends[i..].iter_mut().for_each(|other| *other -= (end - start) as u32);
-        let place = self.places.remove(i);
-        if self.places.len() * 4 <= self.places.capacity() {
+        let location = self.locations.remove(i);
+        if self.locations.len() * 4 <= self.locations.capacity() {
             self.keys.shrink_to_fit();
             self.ends.shrink_to_fit();
-            self.places.shrink_to_fit();
+            self.locations.shrink_to_fit();
         }
-        place
+        location
     }
 
     fn is_full(&self) -> bool {
-        self.places.len() > LEAF_KEYS_MAX || (self.keys.len() > LEAF_BYTES_MAX && self.places.len() > 1)
+        self.locations.len() > LEAF_KEYS_MAX || (self.keys.len() > LEAF_BYTES_MAX && self.locations.len() > 1)
     }
 
     /// Moves the upper half of the keys into a new leaf, and returns that leaf.
     fn split(&mut self) -> Self {
-        let half = self.places.len() / 2;
+        let half = self.locations.len() / 2;
         let bytes = self.ends[half - 1];
         let ends = self.ends.split_off(half).into_iter().map(|end| end - bytes).collect();
-        Self { keys: self.keys.split_off(bytes as usize), ends, places: self.places.split_off(half) }
+        Self { keys: self.keys.split_off(bytes as usize), ends, locations: self.locations.split_off(half) }
     }
 }
 
@@ -107,7 +107,7 @@ impl Index {
 
     /// Estimates the memory use of one key. The factor 3/2 accounts for leaves being half empty after a split.
     pub(crate) fn cost(key: &[u8]) -> usize {
-        (key.len() + size_of::<u32>() + size_of::<Place>()) * 3 / 2
+        (key.len() + size_of::<u32>() + size_of::<Location>()) * 3 / 2
     }
 
     /// Returns the position of the leaf that contains `key`, or that would contain it.
@@ -115,13 +115,13 @@ impl Index {
         self.leaves.partition_point(|leaf| leaf.key(0) <= key).saturating_sub(1)
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Place> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Location> {
         let leaf = self.leaves.get(self.leaf(key))?;
-        leaf.find(key).ok().map(|i| leaf.places[i])
+        leaf.find(key).ok().map(|i| leaf.locations[i])
     }
 
     /// Inserts or updates a key, and returns its previous location.
-    pub(crate) fn insert(&mut self, key: &[u8], place: Place) -> Option<Place> {
+    pub(crate) fn insert(&mut self, key: &[u8], location: Location) -> Option<Location> {
         let at = self.leaf(key);
         let leaves = Rc::make_mut(&mut self.leaves);
         if leaves.is_empty() {
@@ -129,8 +129,8 @@ impl Index {
         }
         let leaf = Rc::make_mut(&mut leaves[at]);
         match leaf.find(key) {
-            Ok(i) => return Some(std::mem::replace(&mut leaf.places[i], place)),
-            Err(i) => leaf.insert(i, key, place),
+            Ok(i) => return Some(std::mem::replace(&mut leaf.locations[i], location)),
+            Err(i) => leaf.insert(i, key, location),
         }
         if leaf.is_full() {
             let second = leaf.split();
@@ -142,22 +142,22 @@ impl Index {
     }
 
     /// Removes a key and returns its location.
-    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Place> {
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Location> {
         let at = self.leaf(key);
         let i = self.leaves.get(at)?.find(key).ok()?;
         let leaves = Rc::make_mut(&mut self.leaves);
         let leaf = Rc::make_mut(&mut leaves[at]);
-        let place = leaf.remove(i);
-        if leaf.places.is_empty() {
+        let location = leaf.remove(i);
+        if leaf.locations.is_empty() {
             leaves.remove(at);
         }
         self.len -= 1;
         self.bytes -= Self::cost(key);
-        Some(place)
+        Some(location)
     }
 
     /// Iterates in order over the keys that are greater than or equal to `start`.
-    pub(crate) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], Place)> {
+    pub(crate) fn starting_at(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], Location)> {
         let at = self.leaf(start);
         let skipped = self.leaves.get(at).map_or(0, |leaf| leaf.find(start).unwrap_or_else(|i| i));
         self.leaves.iter().skip(at).flat_map(|leaf| leaf.entries()).skip(skipped)
@@ -170,8 +170,8 @@ mod tests {
     use mks_guest_sdk::Random;
     use std::collections::BTreeMap;
 
-    fn place(n: u64) -> Place {
-        Place { segment: 1, at: n as u32, value_bytes: 0 }
+    fn location(n: u64) -> Location {
+        Location { segment: 1, at: n as u32, value_bytes: 0 }
     }
 
     fn key(random: &mut Random) -> Vec<u8> {
@@ -182,8 +182,8 @@ mod tests {
         key
     }
 
-    fn listed(index: &Index, start: &[u8]) -> Vec<(Vec<u8>, Place)> {
-        index.starting_at(start).map(|(key, place)| (key.to_vec(), place)).collect()
+    fn listed(index: &Index, start: &[u8]) -> Vec<(Vec<u8>, Location)> {
+        index.starting_at(start).map(|(key, location)| (key.to_vec(), location)).collect()
     }
 
     #[test]
@@ -191,10 +191,10 @@ mod tests {
         let mut index = Index::default();
         let keys: Vec<String> = (0..20_000).map(|n| format!("{n:060}")).collect();
         for key in &keys {
-            index.insert(key.as_bytes(), place(1));
+            index.insert(key.as_bytes(), location(1));
         }
         keys.iter().enumerate().filter(|(n, _)| n % 50 > 0).for_each(|(_, key)| _ = index.remove(key.as_bytes()));
-        let taken = |leaf: &Leaf| leaf.keys.capacity() + leaf.places.capacity() * size_of::<Place>();
+        let taken = |leaf: &Leaf| leaf.keys.capacity() + leaf.locations.capacity() * size_of::<Location>();
         let taken: usize = index.leaves.iter().map(|leaf| taken(leaf)).sum();
         assert!(taken < 4 * index.bytes(), "{taken} bytes, but the estimate is {}", index.bytes());
     }
@@ -207,7 +207,7 @@ mod tests {
             let key = key(&mut random);
             // Inserts dominate at first and removals later, so the index grows and then shrinks.
             if random.below(20_000) > n {
-                assert_eq!(index.insert(&key, place(n)), model.insert(key.clone(), place(n)));
+                assert_eq!(index.insert(&key, location(n)), model.insert(key.clone(), location(n)));
             } else {
                 assert_eq!(index.remove(&key), model.remove(&key));
             }
@@ -219,7 +219,8 @@ mod tests {
         copies.push((index, model));
         for (index, model) in &copies {
             let start = key(&mut random);
-            let expected: Vec<_> = model.range(start.clone()..).map(|(key, place)| (key.clone(), *place)).collect();
+            let expected: Vec<_> =
+                model.range(start.clone()..).map(|(key, location)| (key.clone(), *location)).collect();
             assert_eq!(listed(index, &start), expected);
             assert_eq!(listed(index, b"").len(), model.len());
             assert_eq!(index.len(), model.len());
@@ -231,10 +232,10 @@ mod tests {
     fn removing_all_keys_leaves_an_empty_index() {
         let mut index = Index::default();
         for n in 0..1_000_u64 {
-            index.insert(&n.to_be_bytes(), place(n));
+            index.insert(&n.to_be_bytes(), location(n));
         }
         for n in 0..1_000_u64 {
-            assert_eq!(index.remove(&n.to_be_bytes()), Some(place(n)));
+            assert_eq!(index.remove(&n.to_be_bytes()), Some(location(n)));
         }
         assert!(index.leaves.is_empty() && index.len() == 0 && index.bytes() == 0);
     }

@@ -16,7 +16,7 @@ mod index;
 mod log;
 
 use entry::{HEAD_BYTES, Kind};
-use index::{Index, Place};
+use index::{Index, Location};
 use log::{Log, Step};
 use mks_guest_sdk::adapter::OptionDoc;
 use mks_guest_sdk::engine::{Batch, Change, Failure, Figures, Opening, Page, Range, StorageEngine};
@@ -43,11 +43,11 @@ pub struct Bitcask {
     segment_bytes: u64,
     /// One reference count per compacted segment at the front of the log, held by the views that may still read the
     /// segment. Segments are deleted in order, each once no view holds its count.
-    given_up: VecDeque<Rc<()>>,
+    retired: VecDeque<Rc<()>>,
     /// The reference count that new views hold. It moves to `retired` when the next segment is fully compacted.
-    held: Rc<()>,
+    pin: Rc<()>,
     /// The offset that compaction has reached in the oldest segment that is not retired.
-    cleaned_bytes: u64,
+    compacted_bytes: u64,
     /// True if the last compaction step failed or had no disk space. The engine then reports no backpressure, because
     /// waiting would not help writers.
     is_stuck: bool,
@@ -62,7 +62,7 @@ impl std::fmt::Debug for Bitcask {
 /// A snapshot of the index of every table. It prevents the deletion of the segments that it refers to.
 pub struct View {
     tables: Vec<Index>,
-    _holds: Rc<()>,
+    _pin: Rc<()>,
 }
 
 impl std::fmt::Debug for View {
@@ -82,17 +82,17 @@ const fn parts(table: u8) -> usize {
 }
 
 /// Returns the size of the log entry of a put.
-fn entry_bytes(key: &[u8], place: Place) -> u64 {
-    (HEAD_BYTES + key.len()) as u64 + u64::from(place.value_bytes)
+fn entry_bytes(key: &[u8], location: Location) -> u64 {
+    (HEAD_BYTES + key.len()) as u64 + u64::from(location.value_bytes)
 }
 
 /// Applies a change to the index. Returns the number of log bytes that became live, and the number that became dead.
-fn apply(tables: &mut [Index], change: &Change<'_>, place: Place) -> (u64, u64) {
-    let dead = |key: &[u8], place: Option<Place>| place.map_or(0, |place| entry_bytes(key, place));
+fn apply(tables: &mut [Index], change: &Change<'_>, location: Location) -> (u64, u64) {
+    let dead = |key: &[u8], location: Option<Location>| location.map_or(0, |location| entry_bytes(key, location));
     match *change {
         Change::Put { table, key, .. } => {
-            let before = tables[usize::from(table)].insert(key, place);
-            (entry_bytes(key, place), dead(key, before))
+            let before = tables[usize::from(table)].insert(key, location);
+            (entry_bytes(key, location), dead(key, before))
         }
         Change::Delete { table, key } => (0, dead(key, tables[usize::from(table)].remove(key))),
         Change::DeleteRange { table, start, end } => {
@@ -110,14 +110,14 @@ fn apply(tables: &mut [Index], change: &Change<'_>, place: Place) -> (u64, u64) 
 }
 
 impl Bitcask {
-    fn apply(&mut self, change: &Change<'_>, place: Place) {
-        let (born, dead) = apply(&mut self.tables, change, place);
-        self.live_bytes = self.live_bytes + born - dead;
+    fn apply(&mut self, change: &Change<'_>, location: Location) {
+        let (added, dead) = apply(&mut self.tables, change, location);
+        self.live_bytes = self.live_bytes + added - dead;
     }
 
     /// Rejects a batch whose new keys exceed the memory limit of the index. The last parts of the memory are reserved
     /// for the node's internal tables. Deleting records, which frees memory, adds keys to those tables.
-    fn check_room(&self, batch: &Batch) -> Result<(), Failure> {
+    fn check_capacity(&self, batch: &Batch) -> Result<(), Failure> {
         let puts = || {
             batch.iter().filter_map(|change| match change {
                 Change::Put { table, key, .. } => Some((table, key)),
@@ -141,7 +141,7 @@ impl Bitcask {
 
     /// Returns the number of log bytes that compaction could reclaim.
     fn dead_bytes(&self) -> u64 {
-        self.log.bytes_without(self.given_up.len()).saturating_sub(self.live_bytes)
+        self.log.bytes_without(self.retired.len()).saturating_sub(self.live_bytes)
     }
 
     /// Returns the number of dead bytes above which compaction starts. The urgent threshold is lower, at the cost of
@@ -152,34 +152,34 @@ impl Bitcask {
 
     /// Compacts about `bytes` bytes of the oldest segment that is not retired, by copying its live entries to the end
     /// of the log.
-    fn clean(&mut self, bytes: u32) -> Result<(), Failure> {
-        let segment = self.log.first() + self.given_up.len() as u32;
-        let mut reader = self.log.reader(segment, self.cleaned_bytes)?;
+    fn compact(&mut self, bytes: u32) -> Result<(), Failure> {
+        let segment = self.log.first() + self.retired.len() as u32;
+        let mut reader = self.log.reader(segment, self.compacted_bytes)?;
         let (mut copies, mut keys, mut is_ended) = (Vec::new(), Vec::new(), false);
-        while !is_ended && reader.at - self.cleaned_bytes < u64::from(bytes) {
+        while !is_ended && reader.at - self.compacted_bytes < u64::from(bytes) {
             let Step::Entry(entry) = reader.next(true)? else {
                 return Err(Failure::Damaged(format!("segment {segment} can't be read to its end, and stays")));
             };
             is_ended = entry.head.kind == Kind::End;
             let key = &entry.bytes[HEAD_BYTES..entry.head.value_at()];
             let table = usize::from(entry.head.table);
-            if entry.head.kind == Kind::Put && self.tables[table].get(key) == Some(entry.place) {
+            if entry.head.kind == Kind::Put && self.tables[table].get(key) == Some(entry.location) {
                 keys.push((table, key.to_vec()));
                 copies.push((entry.head, entry.bytes.to_vec()));
             }
         }
-        let cleaned = reader.at;
+        let compacted = reader.at;
         if !copies.is_empty() {
-            let places = self.log.append_copies(&copies)?;
-            for ((table, key), place) in keys.iter().zip(places) {
-                self.tables[*table].insert(key, place);
+            let locations = self.log.append_copies(&copies)?;
+            for ((table, key), location) in keys.iter().zip(locations) {
+                self.tables[*table].insert(key, location);
             }
         }
-        self.cleaned_bytes = cleaned;
+        self.compacted_bytes = compacted;
         if is_ended {
             self.log.sync()?;
-            self.given_up.push_back(std::mem::take(&mut self.held));
-            self.cleaned_bytes = 0;
+            self.retired.push_back(std::mem::take(&mut self.pin));
+            self.compacted_bytes = 0;
         }
         Ok(())
     }
@@ -201,22 +201,22 @@ impl StorageEngine for Bitcask {
             if is_new { Log::create(files, segment_bytes as u32)? } else { Log::open(files, segment_bytes as u32)? };
         let mut tables = vec![Index::default(); usize::from(tables)];
         let mut live_bytes = 0;
-        log.replay(|change, place| {
-            let (born, dead) = apply(&mut tables, change, place);
-            live_bytes = live_bytes + born - dead;
+        log.replay(|change, location| {
+            let (added, dead) = apply(&mut tables, change, location);
+            live_bytes = live_bytes + added - dead;
         })?;
         let index_bytes_max = usize::try_from(config.memory_budget() / INDEX_SHARE).unwrap_or(usize::MAX);
-        let (given_up, held) = (VecDeque::new(), Rc::new(()));
-        let cleaned_bytes = 0;
+        let (retired, pin) = (VecDeque::new(), Rc::new(()));
+        let compacted_bytes = 0;
         Ok(Self {
             log,
             tables,
             live_bytes,
             index_bytes_max,
             segment_bytes,
-            given_up,
-            held,
-            cleaned_bytes,
+            retired,
+            pin,
+            compacted_bytes,
             is_stuck: false,
         })
     }
@@ -225,27 +225,27 @@ impl StorageEngine for Bitcask {
         if batch.iter().next().is_none() {
             return Ok(());
         }
-        self.check_room(batch)?;
-        let places = self.log.append(batch.iter())?;
-        batch.iter().zip(places).for_each(|(change, place)| self.apply(&change, place));
+        self.check_capacity(batch)?;
+        let locations = self.log.append(batch.iter())?;
+        batch.iter().zip(locations).for_each(|(change, location)| self.apply(&change, location));
         Ok(())
     }
 
     fn view(&mut self) -> View {
-        View { tables: self.tables.clone(), _holds: Rc::clone(&self.held) }
+        View { tables: self.tables.clone(), _pin: Rc::clone(&self.pin) }
     }
 
     fn get(&mut self, view: Option<&View>, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         let tables = view.map_or(&self.tables, |view| &view.tables);
-        let Some(place) = tables[usize::from(table)].get(key) else { return Ok(None) };
-        let (mut entry, value_at) = self.log.read(key, place)?;
+        let Some(location) = tables[usize::from(table)].get(key) else { return Ok(None) };
+        let (mut entry, value_at) = self.log.read(key, location)?;
         Ok(Some(entry.split_off(value_at)))
     }
 
     fn scan(&mut self, view: &View, range: Range<'_>, page: &mut Page) -> Result<(), Failure> {
         let entries = view.tables[usize::from(range.table)].starting_at(range.start);
-        for (key, place) in entries.take_while(|(key, _)| range.holds(key)) {
-            let (entry, value_at) = self.log.read(key, place)?;
+        for (key, location) in entries.take_while(|(key, _)| range.holds(key)) {
+            let (entry, value_at) = self.log.read(key, location)?;
             if !page.push(key, &entry[value_at..]) {
                 break;
             }
@@ -261,23 +261,23 @@ impl StorageEngine for Bitcask {
     }
 
     fn maintain(&mut self, bytes: u32, is_urgent: bool) -> Result<bool, Failure> {
-        if self.given_up.front().is_some_and(|held| Rc::strong_count(held) == 1) {
+        if self.retired.front().is_some_and(|pin| Rc::strong_count(pin) == 1) {
             self.log.remove_first()?;
-            self.given_up.pop_front();
+            self.retired.pop_front();
         }
         // The last segment is still being appended to, so it cannot be compacted.
-        let can_clean = self.log.len() > self.given_up.len() + 1;
-        if can_clean && (self.cleaned_bytes > 0 || self.dead_bytes() > self.dead_bytes_max(is_urgent)) {
+        let can_compact = self.log.len() > self.retired.len() + 1;
+        if can_compact && (self.compacted_bytes > 0 || self.dead_bytes() > self.dead_bytes_max(is_urgent)) {
             if bytes == 0 {
                 // Compaction needs disk space for copies. Do not block writers while it cannot make progress.
                 self.is_stuck = true;
                 return Ok(false);
             }
-            let cleaned = self.clean(bytes);
-            self.is_stuck = cleaned.is_err();
-            return cleaned.map(|()| true);
+            let compacted = self.compact(bytes);
+            self.is_stuck = compacted.is_err();
+            return compacted.map(|()| true);
         }
-        Ok(self.given_up.front().is_some_and(|held| Rc::strong_count(held) == 1))
+        Ok(self.retired.front().is_some_and(|pin| Rc::strong_count(pin) == 1))
     }
 }
 

@@ -10,7 +10,7 @@
 //! segment. An invalid entry in any other segment is corruption.
 
 use crate::entry::{self, HEAD_BYTES, Head, Kind};
-use crate::index::Place;
+use crate::index::Location;
 use mks_guest_sdk::engine::{Change, Failure, FileError, Files};
 use std::rc::Rc;
 
@@ -42,7 +42,7 @@ fn damaged(segment: u32, what: &str) -> Failure {
 }
 
 /// After a failed sync the contents of the disk are unknown, so the engine is broken.
-fn unsynced(_: FileError) -> Failure {
+fn sync_failed(_: FileError) -> Failure {
     Failure::Broken("a file could not be synced".into())
 }
 
@@ -74,8 +74,8 @@ impl Log {
         let first = firsts.pop().ok_or_else(|| Failure::Damaged("no file says which segment is the first".into()))?;
         let mut segments = numbers(&*files, ".log")?;
         // A crash may have left obsolete segments behind.
-        let given_up = segments.partition_point(|segment| *segment < first);
-        segments.drain(..given_up).try_for_each(|segment| files.remove(&name(segment)))?;
+        let retired = segments.partition_point(|segment| *segment < first);
+        segments.drain(..retired).try_for_each(|segment| files.remove(&name(segment)))?;
         firsts.iter().try_for_each(|earlier| files.remove(&first_name(*earlier)))?;
         if let Some(missing) = (first..).zip(&segments).find(|(expected, found)| expected != *found) {
             return Err(damaged(missing.0, "is missing"));
@@ -96,8 +96,8 @@ impl Log {
     }
 
     /// Returns the combined size of all segments except the first `retired`.
-    pub(crate) fn bytes_without(&self, given_up: usize) -> u64 {
-        self.lengths[given_up..].iter().map(|length| u64::from(*length)).sum()
+    pub(crate) fn bytes_without(&self, retired: usize) -> u64 {
+        self.lengths[retired..].iter().map(|length| u64::from(*length)).sum()
     }
 
     fn last(&self) -> u32 {
@@ -115,7 +115,7 @@ impl Log {
     }
 
     /// Calls `apply` with each change of every complete batch and its location, in log order.
-    pub(crate) fn replay(&mut self, mut apply: impl FnMut(&Change<'_>, Place)) -> Result<(), Failure> {
+    pub(crate) fn replay(&mut self, mut apply: impl FnMut(&Change<'_>, Location)) -> Result<(), Failure> {
         for i in 0..self.lengths.len() {
             let segment = self.first + i as u32;
             let is_last = i + 1 == self.lengths.len();
@@ -125,7 +125,7 @@ impl Log {
             // Verify values only where a torn write is possible, which is in the last segment. Skip values flagged as
             // damaged, which were corrupt before they were copied. Reads verify every value. The value of a range
             // delete is its upper bound, so it is always verified.
-            while let Step::Entry(Entry { head, place, bytes }) = reader.next(is_last)? {
+            while let Step::Entry(Entry { head, location, bytes }) = reader.next(is_last)? {
                 let is_range = head.kind == Kind::DeleteRange;
                 let is_checked = is_range || is_last && !head.is_damaged;
                 if is_checked && entry::value(bytes, &head).is_none() {
@@ -133,12 +133,12 @@ impl Log {
                 }
                 is_ended = head.kind == Kind::End;
                 let end = if is_range { bytes.len() } else { head.value_at() };
-                batch.push((head, bytes[HEAD_BYTES..end].to_vec(), place));
+                batch.push((head, bytes[HEAD_BYTES..end].to_vec(), location));
                 if head.is_last {
                     length = reader.at;
-                    for (head, bytes, place) in batch.drain(..) {
+                    for (head, bytes, location) in batch.drain(..) {
                         if let Some(change) = change(&head, &bytes) {
-                            apply(&change, place);
+                            apply(&change, location);
                         }
                     }
                 }
@@ -165,13 +165,13 @@ impl Log {
     }
 
     /// Reads and verifies the entry of `key`. Returns the whole entry and the offset of its value.
-    pub(crate) fn read(&self, key: &[u8], place: Place) -> Result<(Vec<u8>, usize), Failure> {
+    pub(crate) fn read(&self, key: &[u8], location: Location) -> Result<(Vec<u8>, usize), Failure> {
         let value_at = HEAD_BYTES + key.len();
-        let wrong = || damaged(place.segment, "has a damaged value");
-        let length = u32::try_from(value_at).ok().and_then(|bytes| bytes.checked_add(place.value_bytes));
-        let entry = self.files.read(&name(place.segment), place.at.into(), length.ok_or_else(wrong)?)?;
+        let wrong = || damaged(location.segment, "has a damaged value");
+        let length = u32::try_from(value_at).ok().and_then(|bytes| bytes.checked_add(location.value_bytes));
+        let entry = self.files.read(&name(location.segment), location.at.into(), length.ok_or_else(wrong)?)?;
         let head = entry.first_chunk().and_then(Head::read).ok_or_else(wrong)?;
-        let is_it = head.value_at() == value_at && head.value_bytes == place.value_bytes;
+        let is_it = head.value_at() == value_at && head.value_bytes == location.value_bytes;
         if is_it && &entry[HEAD_BYTES..value_at] == key && entry::value(&entry, &head).is_some() {
             Ok((entry, value_at))
         } else {
@@ -180,24 +180,24 @@ impl Log {
     }
 
     /// Appends a batch and returns the location of each change. After an error, no part of the batch is in the log.
-    pub(crate) fn append<'a>(&mut self, batch: impl Iterator<Item = Change<'a>>) -> Result<Vec<Place>, Failure> {
-        self.begin()?;
+    pub(crate) fn append<'a>(&mut self, batch: impl Iterator<Item = Change<'a>>) -> Result<Vec<Location>, Failure> {
+        self.prepare_append()?;
         let mut batch = batch.peekable();
-        let mut written = Written { places: Vec::new(), chunk: Vec::new(), length: self.length() };
+        let mut written = PendingAppend { locations: Vec::new(), chunk: Vec::new(), length: self.length() };
         while let Some(change) = batch.next() {
             let value_bytes = if let Change::Put { value, .. } = change { value.len() as u32 } else { 0 };
-            self.place(&mut written, value_bytes)?;
+            self.reserve(&mut written, value_bytes)?;
             entry::push(&mut written.chunk, &change, batch.peek().is_none());
         }
         self.finish(written)
     }
 
     /// Appends copies of entries for compaction, each as a batch of its own.
-    pub(crate) fn append_copies(&mut self, copies: &[(Head, Vec<u8>)]) -> Result<Vec<Place>, Failure> {
-        self.begin()?;
-        let mut written = Written { places: Vec::new(), chunk: Vec::new(), length: self.length() };
+    pub(crate) fn append_copies(&mut self, copies: &[(Head, Vec<u8>)]) -> Result<Vec<Location>, Failure> {
+        self.prepare_append()?;
+        let mut written = PendingAppend { locations: Vec::new(), chunk: Vec::new(), length: self.length() };
         for (head, entry) in copies {
-            self.place(&mut written, head.value_bytes)?;
+            self.reserve(&mut written, head.value_bytes)?;
             entry::push_copy(&mut written.chunk, entry, head);
         }
         self.finish(written)
@@ -205,13 +205,13 @@ impl Log {
 
     /// Prepares the log for an append: truncates a torn write, and starts a new segment if the last segment is full or
     /// closed.
-    fn begin(&mut self) -> Result<(), Failure> {
+    fn prepare_append(&mut self) -> Result<(), Failure> {
         if self.is_torn {
             // Sync the truncation before appending. Otherwise a crash could bring back the old bytes after the new
             // entries.
             let last = name(self.last());
             self.files.cut(&last, self.length().into())?;
-            self.files.sync(&last).map_err(unsynced)?;
+            self.files.sync(&last).map_err(sync_failed)?;
             self.is_torn = false;
         }
         if self.length() < self.full_at() && !self.is_ended { Ok(()) } else { self.next_segment() }
@@ -234,7 +234,7 @@ impl Log {
             self.is_ended = true;
             self.grow_to(length + end.len() as u32);
         }
-        self.files.sync(&last).map_err(unsynced)?;
+        self.files.sync(&last).map_err(sync_failed)?;
         self.files.create(&name(self.last() + 1))?;
         self.lengths.push(0);
         self.is_ended = false;
@@ -242,16 +242,16 @@ impl Log {
     }
 
     /// Records the location of the next entry. Flushes the write buffer first if it is full.
-    fn place(&self, written: &mut Written, value_bytes: u32) -> Result<(), Failure> {
+    fn reserve(&self, written: &mut PendingAppend, value_bytes: u32) -> Result<(), Failure> {
         if written.chunk.len() >= CHUNK_BYTES {
             self.flush(written)?;
         }
         let at = written.length + written.chunk.len() as u32;
-        written.places.push(Place { segment: self.last(), at, value_bytes });
+        written.locations.push(Location { segment: self.last(), at, value_bytes });
         Ok(())
     }
 
-    fn flush(&self, written: &mut Written) -> Result<(), Failure> {
+    fn flush(&self, written: &mut PendingAppend) -> Result<(), Failure> {
         let last = name(self.last());
         if let Err(error) = self.files.append(&last, &written.chunk) {
             let cut = self.files.cut(&last, self.length().into());
@@ -262,15 +262,15 @@ impl Log {
         Ok(())
     }
 
-    fn finish(&mut self, mut written: Written) -> Result<Vec<Place>, Failure> {
+    fn finish(&mut self, mut written: PendingAppend) -> Result<Vec<Location>, Failure> {
         self.flush(&mut written)?;
         self.grow_to(written.length);
-        Ok(written.places)
+        Ok(written.locations)
     }
 
     /// Syncs the last segment and the directory, which makes the whole log durable.
     pub(crate) fn sync(&self) -> Result<(), Failure> {
-        self.files.sync(&name(self.last())).and_then(|()| self.files.sync_names()).map_err(unsynced)
+        self.files.sync(&name(self.last())).and_then(|()| self.files.sync_names()).map_err(sync_failed)
     }
 
     /// Deletes the first segment. Its live entries must already have durable copies in later segments.
@@ -279,26 +279,26 @@ impl Log {
     /// segment as a torn write and discards the rest, which must not lose old data.
     pub(crate) fn remove_first(&mut self) -> Result<(), Failure> {
         if self.length() > 0 {
-            self.begin()?;
+            self.prepare_append()?;
         }
         if self.length() > 0 {
             self.next_segment()?;
         }
         self.files.create(&first_name(self.first + 1))?;
-        self.files.sync_names().map_err(unsynced)?;
-        let given_up = self.first;
+        self.files.sync_names().map_err(sync_failed)?;
+        let retired = self.first;
         self.first += 1;
         self.lengths.remove(0);
         // Ignore errors, because the next start removes leftover files. If this call failed, its retry would delete
         // another segment.
-        let _ = (self.files.remove(&name(given_up)), self.files.remove(&first_name(given_up)));
+        let _ = (self.files.remove(&name(retired)), self.files.remove(&first_name(retired)));
         Ok(())
     }
 }
 
 /// The state of an append in progress.
-struct Written {
-    places: Vec<Place>,
+struct PendingAppend {
+    locations: Vec<Location>,
     chunk: Vec<u8>,
     /// The length of the segment, including the chunks flushed by this append.
     length: u32,
@@ -320,7 +320,7 @@ fn change<'a>(head: &Head, bytes: &'a [u8]) -> Option<Change<'a>> {
 /// An entry whose header and key match their checksum.
 pub(crate) struct Entry<'a> {
     pub(crate) head: Head,
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     /// The bytes of the entry. They end after the key unless the value was read.
     pub(crate) bytes: &'a [u8],
 }
@@ -351,16 +351,16 @@ impl Reader<'_> {
             Some(head) => head,
             None => return Ok(Step::Nothing),
         };
-        if !self.bytes(at, head.value_at() as u64)?.is_some_and(|bytes| entry::is_whole(bytes, &head)) {
+        if !self.bytes(at, head.value_at() as u64)?.is_some_and(|bytes| entry::is_head_valid(bytes, &head)) {
             return Ok(Step::Nothing);
         }
         let is_read = with_value || head.kind == Kind::DeleteRange;
         let read = if is_read { head.entry_bytes() } else { head.value_at() as u64 };
         self.at += head.entry_bytes();
         let Ok(place_at) = u32::try_from(at) else { return Ok(Step::Nothing) };
-        let place = Place { segment: self.segment, at: place_at, value_bytes: head.value_bytes };
+        let location = Location { segment: self.segment, at: place_at, value_bytes: head.value_bytes };
         let bytes = self.bytes(at, read)?;
-        Ok(bytes.map_or(Step::Nothing, |bytes| Step::Entry(Entry { head, place, bytes })))
+        Ok(bytes.map_or(Step::Nothing, |bytes| Step::Entry(Entry { head, location, bytes })))
     }
 
     /// Returns `count` bytes at offset `at`, or `None` if the file is too short.

@@ -19,7 +19,7 @@ const HEAD_BYTES: usize = 5;
 /// The contract's limit on the size of a row. A larger stored length indicates corruption.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Compression must save at least 1/`SAVING_DIVISOR` of a value's size to justify the cost of decompression.
-const WORTH: usize = 16;
+const SAVING_DIVISOR: usize = 16;
 /// The default of the `from` option: values shorter than this many bytes are stored raw.
 const FROM_DEFAULT: u32 = 128;
 
@@ -93,7 +93,7 @@ fn pack_lz4(value: &[u8], table: &mut Table, out: &mut Vec<u8>) -> bool {
     let table = table.0.get_or_insert_with(CompressTable::small);
     let packed = compress_into_with_table(value, &mut out[head_end..], table);
     match packed {
-        Ok(bytes) if HEAD_BYTES + bytes + value.len() / WORTH <= value.len() => {
+        Ok(bytes) if HEAD_BYTES + bytes + value.len() / SAVING_DIVISOR <= value.len() => {
             out.truncate(head_end + bytes);
             true
         }

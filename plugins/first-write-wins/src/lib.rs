@@ -17,8 +17,8 @@ impl Resolver for FirstWriteWins {
 
     fn settle(conflict: Conflict<'_>) -> Verdict {
         conflict.keep_max_by_key(|version| {
-            let stamp = (version.written, version.tombstone, version.node, version.digest);
-            Reverse((stamp, version.incarnation, version.counter))
+            let rank = (version.written, version.tombstone, version.node, version.digest);
+            Reverse((rank, version.incarnation, version.counter))
         })
     }
 }

@@ -19,9 +19,9 @@ const REGISTERS: usize = 1 << INDEX_BITS;
 const RANK_MAX: u8 = (64 - INDEX_BITS + 1) as u8;
 /// The maximum number of non-zero registers in the sparse encoding, which takes two or three bytes per register. The
 /// dense encoding takes one byte for every register.
-const LISTED_MAX: usize = REGISTERS / 3;
-const LISTED: u8 = 0;
-const ALL: u8 = 1;
+const SPARSE_MAX: usize = REGISTERS / 3;
+const SPARSE: u8 = 0;
+const DENSE: u8 = 1;
 
 /// The non-zero registers by index. Each register holds the highest rank (leading zeros plus one) of the hashes mapped
 /// to it.
@@ -37,14 +37,14 @@ impl State for Registers {
     }
 
     fn write(&self, out: &mut Writer) {
-        if self.0.len() <= LISTED_MAX {
-            out.byte(LISTED);
+        if self.0.len() <= SPARSE_MAX {
+            out.byte(SPARSE);
             for (index, rank) in &self.0 {
                 out.number(u64::from(*index)).byte(*rank);
             }
         } else {
             let all = (0..REGISTERS as u16).map(|index| self.0.get(&index).copied().unwrap_or_default());
-            out.byte(ALL).raw(&all.collect::<Vec<u8>>());
+            out.byte(DENSE).raw(&all.collect::<Vec<u8>>());
         }
     }
 
@@ -58,13 +58,13 @@ impl State for Registers {
             _ => Err(Malformed("a register or a rank that is not there")),
         };
         match reader.byte()? {
-            LISTED => {
+            SPARSE => {
                 while !reader.is_at_end() {
                     let index = usize::try_from(reader.number()?).unwrap_or(REGISTERS);
                     add(index, reader.byte()?)?;
                 }
             }
-            ALL => {
+            DENSE => {
                 let ranks = reader.raw(REGISTERS)?.iter().enumerate().filter(|(_, rank)| **rank > 0);
                 for (index, rank) in ranks {
                     add(index, *rank)?;

@@ -14,19 +14,19 @@ use std::collections::BTreeMap;
 
 /// The unique timestamp of a write: clock, node, incarnation and counter. It is later than every timestamp that the
 /// writing replica had seen.
-type Stamp = [u64; 4];
+type Timestamp = [u64; 4];
 
 /// The latest write to each key. A value of `None` is a tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Map(BTreeMap<String, (Stamp, Option<String>)>);
+pub struct Map(BTreeMap<String, (Timestamp, Option<String>)>);
 
-fn write_stamp(out: &mut Writer, stamp: &Stamp) {
-    for part in stamp {
+fn write_timestamp(out: &mut Writer, timestamp: &Timestamp) {
+    for part in timestamp {
         out.number(*part);
     }
 }
 
-fn read_stamp(reader: &mut Reader<'_>) -> Result<Stamp, Malformed> {
+fn read_timestamp(reader: &mut Reader<'_>) -> Result<Timestamp, Malformed> {
     Ok([reader.number()?, reader.number()?, reader.number()?, reader.number()?])
 }
 
@@ -42,9 +42,9 @@ impl State for Map {
     }
 
     fn write(&self, out: &mut Writer) {
-        for (key, (stamp, value)) in &self.0 {
+        for (key, (timestamp, value)) in &self.0 {
             out.bytes(key.as_bytes());
-            write_stamp(out, stamp);
+            write_timestamp(out, timestamp);
             match value {
                 Some(value) => out.byte(1).bytes(value.as_bytes()),
                 None => out.byte(0),
@@ -56,13 +56,13 @@ impl State for Map {
         let mut map = BTreeMap::new();
         while !reader.is_at_end() {
             let key = reader.text()?.to_owned();
-            let stamp = read_stamp(reader)?;
+            let timestamp = read_timestamp(reader)?;
             let value = match reader.byte()? {
                 0 => None,
                 1 => Some(reader.text()?.to_owned()),
                 _ => return Err(Malformed("neither a value nor none")),
             };
-            map.insert(key, (stamp, value));
+            map.insert(key, (timestamp, value));
         }
         Ok(Self(map))
     }
@@ -71,9 +71,9 @@ impl State for Map {
 impl Summary for Map {
     fn summary(&self) -> Vec<u8> {
         let mut out = Writer::default();
-        for (key, (stamp, _)) in &self.0 {
+        for (key, (timestamp, _)) in &self.0 {
             out.bytes(key.as_bytes());
-            write_stamp(&mut out, stamp);
+            write_timestamp(&mut out, timestamp);
         }
         out.finish()
     }
@@ -82,10 +82,10 @@ impl Summary for Map {
         let mut reader = Reader::new(summary);
         let mut known = BTreeMap::new();
         while !reader.is_at_end() {
-            known.insert(reader.text()?, read_stamp(&mut reader)?);
+            known.insert(reader.text()?, read_timestamp(&mut reader)?);
         }
-        let lacking = |key: &str, stamp: &Stamp| known.get(key).is_none_or(|known| known < stamp);
-        let lacking = self.0.iter().filter(|(key, (stamp, _))| lacking(key, stamp));
+        let lacking = |key: &str, timestamp: &Timestamp| known.get(key).is_none_or(|known| known < timestamp);
+        let lacking = self.0.iter().filter(|(key, (timestamp, _))| lacking(key, timestamp));
         let diff: BTreeMap<_, _> = lacking.map(|(key, entry)| (key.clone(), entry.clone())).collect();
         Ok((!diff.is_empty()).then_some(Self(diff)))
     }
@@ -114,8 +114,8 @@ impl DataType for LwwMap {
         }
         let mut delta = Map::default();
         if value.is_some() || state.0.contains_key(key) {
-            let stamp = [context.now, context.node, context.incarnation, context.counter];
-            delta.0.insert(key.into(), (stamp, value));
+            let timestamp = [context.now, context.node, context.incarnation, context.counter];
+            delta.0.insert(key.into(), (timestamp, value));
         }
         Ok(Change::silent(delta))
     }

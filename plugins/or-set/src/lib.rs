@@ -13,9 +13,9 @@ use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
 use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
 use std::collections::{BTreeMap, BTreeSet};
 
-mod heard;
+mod observed;
 
-use heard::Heard;
+use observed::Observed;
 
 /// The unique id of an add: its actor and the counter of the update.
 type Dot = (Actor, u64);
@@ -24,29 +24,29 @@ type Dot = (Actor, u64);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Set {
     elements: BTreeMap<String, BTreeSet<Dot>>,
-    heard: Heard,
+    observed: Observed,
 }
 
 impl State for Set {
     fn join(&mut self, other: Self) {
-        let Self { elements: theirs, heard } = other;
+        let Self { elements: theirs, observed } = other;
         let nothing = BTreeSet::new();
         self.elements.retain(|element, dots| {
             let held = theirs.get(element).unwrap_or(&nothing);
-            dots.retain(|dot| held.contains(dot) || !heard.contains(dot));
+            dots.retain(|dot| held.contains(dot) || !observed.contains(dot));
             !dots.is_empty()
         });
         for (element, dots) in theirs {
-            let missing: Vec<Dot> = dots.into_iter().filter(|dot| !self.heard.contains(dot)).collect();
+            let missing: Vec<Dot> = dots.into_iter().filter(|dot| !self.observed.contains(dot)).collect();
             if !missing.is_empty() {
                 self.elements.entry(element).or_default().extend(missing);
             }
         }
-        self.heard.join(heard);
+        self.observed.join(observed);
     }
 
     fn write(&self, out: &mut Writer) {
-        self.heard.write(out);
+        self.observed.write(out);
         for (element, dots) in &self.elements {
             out.bytes(element.as_bytes()).number(dots.len() as u64);
             for ((node, incarnation), counter) in dots {
@@ -56,7 +56,7 @@ impl State for Set {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let heard = Heard::read(reader)?;
+        let observed = Observed::read(reader)?;
         let mut elements = BTreeMap::new();
         let mut seen = BTreeSet::new();
         while !reader.is_at_end() {
@@ -64,7 +64,7 @@ impl State for Set {
             let mut dots = BTreeSet::new();
             for _ in 0..reader.number()? {
                 let dot = ((reader.number()?, reader.number()?), reader.number()?);
-                if !heard.contains(&dot) || !seen.insert(dot) {
+                if !observed.contains(&dot) || !seen.insert(dot) {
                     return Err(Malformed("a dot that was not seen, or that belongs to two elements"));
                 }
                 dots.insert(dot);
@@ -74,7 +74,7 @@ impl State for Set {
             }
             elements.insert(element, dots);
         }
-        Ok(Self { elements, heard })
+        Ok(Self { elements, observed })
     }
 }
 
@@ -90,17 +90,17 @@ impl DataType for OrSet {
     fn update(context: &Context, state: &Set, op: &[u8]) -> Result<Change<Set>, String> {
         let (word, element) = command(op)?;
         let mut delta = Set::default();
-        let gone = |delta: &mut Set, dots: &BTreeSet<Dot>| dots.iter().for_each(|dot| delta.heard.add(*dot));
+        let remove = |delta: &mut Set, dots: &BTreeSet<Dot>| dots.iter().for_each(|dot| delta.observed.add(*dot));
         match (word, element) {
             ("add" | "remove", "") => return Err(format!("write `{word} X`: an element has at least one character")),
             ("add", element) => {
                 // The new dot supersedes the element's older dots, so remove them.
-                state.elements.get(element).into_iter().for_each(|dots| gone(&mut delta, dots));
-                delta.heard.add_after(context.actor(), state.heard.last(context.actor()), context.counter);
+                state.elements.get(element).into_iter().for_each(|dots| remove(&mut delta, dots));
+                delta.observed.add_after(context.actor(), state.observed.last(context.actor()), context.counter);
                 delta.elements.insert(element.into(), BTreeSet::from([(context.actor(), context.counter)]));
             }
-            ("remove", element) => state.elements.get(element).into_iter().for_each(|dots| gone(&mut delta, dots)),
-            ("clear", "") => state.elements.values().for_each(|dots| gone(&mut delta, dots)),
+            ("remove", element) => state.elements.get(element).into_iter().for_each(|dots| remove(&mut delta, dots)),
+            ("clear", "") => state.elements.values().for_each(|dots| remove(&mut delta, dots)),
             (other, _) => return Err(format!("an or-set knows `add X`, `remove X` and `clear`, not `{other}`")),
         }
         Ok(Change::silent(delta))

@@ -48,7 +48,7 @@ pub struct CausalRead {
 
 /// All operations on one key, in no particular order.
 #[derive(Clone, Debug, Default)]
-pub struct CausalStory {
+pub struct CausalKeyHistory {
     pub writes: Vec<CausalWrite>,
     pub reads: Vec<CausalRead>,
 }
@@ -56,7 +56,7 @@ pub struct CausalStory {
 /// All operations of a workload on a causal keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct CausalHistory {
-    pub stories: BTreeMap<String, CausalStory>,
+    pub by_key: BTreeMap<String, CausalKeyHistory>,
     /// The start time, the index of the client, and the error of every failed request.
     pub failures: Vec<(Instant, usize, String)>,
 }
@@ -64,13 +64,13 @@ pub struct CausalHistory {
 /// The siblings that one owner stores, by key. Absent keys have no entry.
 pub type Siblings = BTreeMap<String, BTreeSet<String>>;
 
-impl CausalStory {
+impl CausalKeyHistory {
     /// Returns `shown`, and all values that a shown value or a delete supersedes, directly or through other writes.
     /// Only writes that began before `by` count.
     fn accounted<'a>(&'a self, shown: &BTreeSet<&'a str>, by: Option<Instant>) -> BTreeSet<&'a str> {
         let began = |write: &&CausalWrite| by.is_none_or(|by| write.begun < by);
         let mut accounted = shown.clone();
-        let stands = |write: &CausalWrite, accounted: &BTreeSet<&str>| match &write.value {
+        let took_effect = |write: &CausalWrite, accounted: &BTreeSet<&str>| match &write.value {
             Some(value) => accounted.contains(value.as_str()),
             None => true,
         };
@@ -78,11 +78,11 @@ impl CausalStory {
         while left.len() < before {
             before = left.len();
             left.retain(|write| {
-                let stands = stands(write, &accounted);
-                if stands {
+                let took_effect = took_effect(write, &accounted);
+                if took_effect {
                     accounted.extend(write.seen.iter().map(String::as_str));
                 }
-                !stands
+                !took_effect
             });
         }
         accounted
@@ -146,7 +146,7 @@ impl CausalHistory {
     /// # Errors
     /// The first violation.
     pub fn check(&self) -> Result<(), String> {
-        self.stories.iter().try_for_each(|(name, story)| story.check().map_err(|why| format!("{name}: {why}")))
+        self.by_key.iter().try_for_each(|(name, operations)| operations.check().map_err(|why| format!("{name}: {why}")))
     }
 
     /// Checks the final state: all owners agree, every write is present or superseded, and no superseded value is back.
@@ -155,12 +155,12 @@ impl CausalHistory {
     /// The first violation.
     pub fn check_end(&self, owners: &[Siblings]) -> Result<(), String> {
         let nothing = BTreeSet::new();
-        for (name, story) in &self.stories {
+        for (name, operations) in &self.by_key {
             let held: Vec<_> = owners.iter().map(|owner| owner.get(name).unwrap_or(&nothing)).collect();
             if held.iter().any(|other| *other != held[0]) {
                 return Err(format!("{name}: owners hold {held:?}"));
             }
-            story.check_end(held[0]).map_err(|why| format!("{name}: {why}"))?;
+            operations.check_end(held[0]).map_err(|why| format!("{name}: {why}"))?;
         }
         Ok(())
     }
@@ -168,15 +168,15 @@ impl CausalHistory {
     /// The number of acknowledged writes that began between `from` and `to`.
     #[must_use]
     pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
-        let writes = self.stories.values().flat_map(|story| &story.writes);
+        let writes = self.by_key.values().flat_map(|operations| &operations.writes);
         writes.filter(|write| write.acknowledged && (from..to).contains(&write.begun)).count()
     }
 
     fn merge(&mut self, other: Self) {
-        for (name, story) in other.stories {
-            let own = self.stories.entry(name).or_default();
-            own.writes.extend(story.writes);
-            own.reads.extend(story.reads);
+        for (name, operations) in other.by_key {
+            let own = self.by_key.entry(name).or_default();
+            own.writes.extend(operations.writes);
+            own.reads.extend(operations.reads);
         }
         self.failures.extend(other.failures);
     }
@@ -186,12 +186,12 @@ impl CausalHistory {
     ///
     /// # Panics
     /// If the nodes don't converge, or a check fails.
-    pub async fn assert_settled(&self, cluster: &Cluster, clients: &[Client], keyspace: &str) {
+    pub async fn assert_converged(&self, cluster: &Cluster, clients: &[Client], keyspace: &str) {
         self.check().unwrap_or_else(|why| panic!("{why}"));
         let all = async || {
             let mut held = Vec::new();
             for client in clients {
-                held.push(siblings(client, keyspace, self.stories.keys()).await?);
+                held.push(siblings(client, keyspace, self.by_key.keys()).await?);
             }
             Ok::<_, Error>(held)
         };
@@ -226,12 +226,12 @@ async fn siblings(
 /// Workers that concurrently read, write and delete the same few keys of a causal keyspace. A write uses the worker's
 /// last context of the key, which may be stale, or sometimes no context.
 #[derive(Debug)]
-pub struct Carts {
+pub struct CausalWorkload {
     stop: Arc<AtomicBool>,
     workers: Vec<JoinHandle<CausalHistory>>,
 }
 
-impl Carts {
+impl CausalWorkload {
     /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], keyspace: &str, workers: usize, keys: u64) -> Self {
@@ -287,18 +287,18 @@ struct Worker {
 
 impl Worker {
     async fn work(mut self, keys: u64, stop: Arc<AtomicBool>) -> CausalHistory {
-        let mut dice = self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+        let mut rng = self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
         for _ in 0..OPERATIONS_MAX {
             if stop.load(Ordering::Relaxed) {
                 break;
             }
-            dice ^= dice << 13;
-            dice ^= dice >> 7;
-            dice ^= dice << 17;
-            let name = format!("cart-{}", (dice >> 32) % keys);
+            rng ^= rng << 13;
+            rng ^= rng >> 7;
+            rng ^= rng << 17;
+            let name = format!("cart-{}", (rng >> 32) % keys);
             let known = self.known.get(&name).cloned().unwrap_or_default();
             let begun = Instant::now();
-            let done = match dice % 20 {
+            let done = match rng % 20 {
                 // A delete needs a context, so a worker deletes only keys that it has read or written.
                 0..9 => self.read(name, begun).await,
                 9..12 if !known.context.is_empty() => self.write(name, known, false, begun).await,
@@ -321,7 +321,7 @@ impl Worker {
         let shown = texts(versions);
         self.known.insert(name.clone(), Known { seen: shown.iter().cloned().collect(), context });
         let read = CausalRead { begun, ended: Instant::now(), shown };
-        self.history.stories.entry(name).or_default().reads.push(read);
+        self.history.by_key.entry(name).or_default().reads.push(read);
         Ok(())
     }
 
@@ -337,7 +337,7 @@ impl Worker {
         };
         let (ended, acknowledged) = (Instant::now(), done.is_ok());
         let write = CausalWrite { begun, ended, value: value.clone(), seen: seen.clone(), acknowledged };
-        self.history.stories.entry(name.clone()).or_default().writes.push(write);
+        self.history.by_key.entry(name.clone()).or_default().writes.push(write);
         let context = done?.context;
         seen.extend(value);
         self.known.insert(name, Known { seen, context });
@@ -368,7 +368,7 @@ mod tests {
         write(second, second + 1, None, seen, true)
     }
 
-    fn unheard(mut write: CausalWrite) -> CausalWrite {
+    fn unacknowledged(mut write: CausalWrite) -> CausalWrite {
         write.acknowledged = false;
         write
     }
@@ -379,8 +379,8 @@ mod tests {
     }
 
     fn history(writes: &[CausalWrite], reads: &[CausalRead]) -> CausalHistory {
-        let story = CausalStory { writes: writes.to_vec(), reads: reads.to_vec() };
-        CausalHistory { stories: [("k".to_owned(), story)].into(), failures: Vec::new() }
+        let operations = CausalKeyHistory { writes: writes.to_vec(), reads: reads.to_vec() };
+        CausalHistory { by_key: [("k".to_owned(), operations)].into(), failures: Vec::new() }
     }
 
     fn holds(shown: &[&str]) -> Siblings {
@@ -412,8 +412,8 @@ mod tests {
 
     #[test]
     fn an_unacknowledged_write_supersedes_a_value_only_if_it_took_effect() {
-        let unheard = unheard(put(4, "c", &["a"]));
-        let writes = [put(0, "a", &[]), unheard.clone(), put(8, "d", &["c"])];
+        let unacknowledged = unacknowledged(put(4, "c", &["a"]));
+        let writes = [put(0, "a", &[]), unacknowledged.clone(), put(8, "d", &["c"])];
         assert!(ends(&writes[..2], &["a"]) && ends(&writes[..2], &["c"]), "the put may or may not have taken effect");
         assert!(!ends(&writes[..2], &[]) && !reads(&writes[..2], 6, 7, &[]));
         assert!(ends(&writes, &["d"]), "the put took effect, because a later writer saw it");
@@ -427,7 +427,7 @@ mod tests {
         let writes = [put(0, "a", &[]), put(0, "b", &[]), delete(4, &["a"])];
         assert!(ends(&writes, &["b"]) && !ends(&writes, &["a", "b"]));
         assert!(reads(&writes, 6, 7, &["b"]) && !reads(&writes, 6, 7, &["a", "b"]));
-        let perhaps = [put(0, "a", &[]), unheard(delete(4, &["a"]))];
+        let perhaps = [put(0, "a", &[]), unacknowledged(delete(4, &["a"]))];
         assert!(ends(&perhaps, &["a"]) && ends(&perhaps, &[]), "the delete may or may not have taken effect");
     }
 

@@ -2,7 +2,7 @@
 
 use crate::hosts::Hosts;
 use crate::native_code;
-use crate::node::{Node, PATIENCE};
+use crate::node::{Node, WAIT_MAX};
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -75,16 +75,16 @@ pub struct Cluster {
     /// The first three bytes of all addresses.
     network: [u8; 3],
     /// A bound port that locks a fixed network ([`Cluster::at`]) against other test runs.
-    _place: Option<TcpListener>,
-    _turn: Turn,
+    _network_lock: Option<TcpListener>,
+    _permit: Permit,
 }
 
 impl Cluster {
     /// A cluster without nodes.
     #[must_use]
     pub fn empty() -> Self {
-        let turn = Turn::wait();
-        Self::on(free_network(), None, turn)
+        let permit = Permit::acquire();
+        Self::on(free_network(), None, permit)
     }
 
     /// A cluster without nodes on the fixed network `place`, for data directories that store their addresses. Waits
@@ -94,17 +94,17 @@ impl Cluster {
     /// If the network is in use for longer than [`WAIT_MAX`].
     #[must_use]
     pub fn at(place: u8) -> Self {
-        let turn = Turn::wait();
+        let permit = Permit::acquire();
         let (network, begin) = ([127, KNOWN_NETWORKS, place], Instant::now());
         let listener = loop {
             match TcpListener::bind((Ipv4Addr::new(127, KNOWN_NETWORKS, place, 254), 7401)) {
                 Ok(listener) => break listener,
-                Err(error) => assert!(begin.elapsed() < PATIENCE, "network {network:?} is in use: {error}"),
+                Err(error) => assert!(begin.elapsed() < WAIT_MAX, "network {network:?} is in use: {error}"),
             }
             std::thread::sleep(Duration::from_millis(100));
         };
-        let mut cluster = Self::on(network, None, turn);
-        cluster._place = Some(listener);
+        let mut cluster = Self::on(network, None, permit);
+        cluster._network_lock = Some(listener);
         cluster
     }
 
@@ -121,14 +121,14 @@ impl Cluster {
     /// # Errors
     /// If this machine can't create network namespaces.
     pub fn empty_on_hosts(count: u8) -> Result<Self, String> {
-        let turn = Turn::wait();
+        let permit = Permit::acquire();
         let hosts = Hosts::make(count)?;
-        Ok(Self::on(hosts.network(), Some(hosts), turn))
+        Ok(Self::on(hosts.network(), Some(hosts), permit))
     }
 
-    fn on(network: [u8; 3], hosts: Option<Hosts>, turn: Turn) -> Self {
+    fn on(network: [u8; 3], hosts: Option<Hosts>, permit: Permit) -> Self {
         let directory = TempDir::with_prefix("mks-test-").expect("there is a writable temporary directory");
-        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _place: None, _turn: turn };
+        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _network_lock: None, _permit: permit };
         let key: String =
             (0..32_u8).map(|byte| format!("{:02x}", byte.wrapping_mul(37) ^ cluster.network[2])).collect();
         std::fs::write(cluster.key_path(), key).expect("the test's directory is writable");
@@ -191,7 +191,7 @@ impl Cluster {
     /// Creates a node that this `Cluster` does not track. It has its own directory, and may reuse the id of another
     /// node.
     #[must_use]
-    pub fn stranger(&self, id: u64, directory: &str, setup: &NodeSetup) -> Node {
+    pub fn unlisted_node(&self, id: u64, directory: &str, setup: &NodeSetup) -> Node {
         self.make(id, directory, setup)
     }
 
@@ -302,7 +302,7 @@ impl Cluster {
     pub async fn eventually(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> bool) {
         let begin = Instant::now();
         while !check(self).await {
-            assert!(begin.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until: {what}");
+            assert!(begin.elapsed() < WAIT_MAX, "timed out after {WAIT_MAX:?} waiting until: {what}");
             // Back off: many checks start a program, which takes CPU time from the nodes.
             tokio::time::sleep(Duration::from_millis(50).max(begin.elapsed() / 10).min(Duration::from_millis(300)))
                 .await;
@@ -343,7 +343,7 @@ fn free_network() -> [u8; 3] {
 
 /// A semaphore permit to run one cluster. There are [`CLUSTERS_AT_ONCE_MAX`] permits.
 #[derive(Debug)]
-struct Turn(());
+struct Permit(());
 
 static RUNNING: Mutex<u32> = Mutex::new(0);
 static FREED: Condvar = Condvar::new();
@@ -352,8 +352,8 @@ fn lock() -> MutexGuard<'static, u32> {
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Turn {
-    fn wait() -> Self {
+impl Permit {
+    fn acquire() -> Self {
         let mut running = lock();
         while *running >= CLUSTERS_AT_ONCE_MAX {
             running = FREED.wait(running).unwrap_or_else(PoisonError::into_inner);
@@ -363,7 +363,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for Permit {
     fn drop(&mut self) {
         *lock() -= 1;
         FREED.notify_one();

@@ -68,13 +68,13 @@ pub fn mks(arguments: &[&str]) -> Output {
     run(mks_binary(), arguments, b"")
 }
 
-/// Runs `mks --addr ADDRESSES ARGUMENTS`.
+/// Runs `mks --addr RESERVATION_BYTES ARGUMENTS`.
 #[must_use]
 pub fn mks_at(addresses: &str, arguments: &[&str]) -> Output {
     mks(&[&["--addr", addresses], arguments].concat())
 }
 
-/// Runs `mks --addr ADDRESSES --json ARGUMENTS`, asserts that it succeeds, and parses the output.
+/// Runs `mks --addr RESERVATION_BYTES --json ARGUMENTS`, asserts that it succeeds, and parses the output.
 #[must_use]
 pub fn mks_json(addresses: &str, arguments: &[&str]) -> Value {
     let output = mks_at(addresses, &[&["--json"], arguments].concat());
@@ -94,13 +94,13 @@ pub fn mks_repair(node: &Node) -> Value {
 
 /// Runs an `mks` command that compiles or installs something first.
 #[must_use]
-pub fn mks_patiently(arguments: &[&str]) -> Output {
-    run_patiently(mks_binary(), arguments)
+pub fn mks_slow(arguments: &[&str]) -> Output {
+    run_slow(mks_binary(), arguments)
 }
 
 /// Runs a program that may take minutes.
 #[must_use]
-pub fn run_patiently(program: impl AsRef<OsStr>, arguments: &[&str]) -> Output {
+pub fn run_slow(program: impl AsRef<OsStr>, arguments: &[&str]) -> Output {
     run_for(INSTALL_SECONDS, program.as_ref(), arguments, b"")
 }
 

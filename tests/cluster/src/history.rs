@@ -26,7 +26,7 @@ pub struct Write {
     /// The value, which is unique among all writes; `None` for a delete.
     pub value: Option<String>,
     /// The timestamp in the acknowledgement. `None`: the write failed, and may have taken effect or may do so later.
-    pub stamp: Option<u64>,
+    pub timestamp: Option<u64>,
 }
 
 /// A successful read.
@@ -40,7 +40,7 @@ pub struct Read {
 
 /// All operations on one key, in no particular order.
 #[derive(Clone, Debug, Default)]
-pub struct Story {
+pub struct KeyHistory {
     pub writes: Vec<Write>,
     pub reads: Vec<Read>,
 }
@@ -48,30 +48,30 @@ pub struct Story {
 /// All operations of a workload.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    pub stories: BTreeMap<String, Story>,
+    pub by_key: BTreeMap<String, KeyHistory>,
     /// The start time, the index of the client, and the error of every failed request.
     pub failures: Vec<(Instant, usize, String)>,
 }
 
-impl Story {
+impl KeyHistory {
     /// The latest acknowledged write among those that ended before `moment`.
     fn latest(&self, moment: Option<Instant>) -> Option<&Write> {
         let over = |write: &&Write| moment.is_none_or(|moment| write.ended < moment);
-        self.writes.iter().filter(|write| write.stamp.is_some()).filter(over).max_by_key(|write| write.stamp)
+        self.writes.iter().filter(|write| write.timestamp.is_some()).filter(over).max_by_key(|write| write.timestamp)
     }
 
     /// Checks that the timestamps of acknowledged writes follow their real-time order.
     fn order(&self) -> Result<(), String> {
-        let mut by_begin: Vec<&Write> = self.writes.iter().filter(|write| write.stamp.is_some()).collect();
+        let mut by_begin: Vec<&Write> = self.writes.iter().filter(|write| write.timestamp.is_some()).collect();
         let mut by_end = by_begin.clone();
         by_begin.sort_by_key(|write| write.begun);
         by_end.sort_by_key(|write| write.ended);
         let (mut over, mut highest) = (by_end.into_iter().peekable(), None);
         for write in by_begin {
             while let Some(earlier) = over.next_if(|earlier| earlier.ended < write.begun) {
-                highest = highest.max(earlier.stamp);
+                highest = highest.max(earlier.timestamp);
             }
-            if highest >= write.stamp {
+            if highest >= write.timestamp {
                 return Err(format!("{write:?} began after the acknowledged timestamp {highest:?}"));
             }
         }
@@ -82,16 +82,18 @@ impl Story {
     fn allows(&self, found: Option<(&str, u64)>, moment: Option<Instant>) -> Result<(), String> {
         let latest = self.latest(moment);
         match found {
-            Some((value, stamp)) => {
+            Some((value, timestamp)) => {
                 let Some(write) = self.writes.iter().find(|write| write.value.as_deref() == Some(value)) else {
                     return Err(format!("{value:?} was never written"));
                 };
                 // An earlier attempt of the same write may be visible for a while, with an earlier timestamp.
-                if write.stamp.is_some_and(|own| own < stamp) {
-                    return Err(format!("{write:?} was read with timestamp {stamp}"));
+                if write.timestamp.is_some_and(|own| own < timestamp) {
+                    return Err(format!("{write:?} was read with timestamp {timestamp}"));
                 }
                 match latest {
-                    Some(latest) if latest.stamp > Some(stamp) => Err(format!("{latest:?} was lost to {write:?}")),
+                    Some(latest) if latest.timestamp > Some(timestamp) => {
+                        Err(format!("{latest:?} was lost to {write:?}"))
+                    }
                     _ => Ok(()),
                 }
             }
@@ -107,8 +109,8 @@ impl Story {
 
     /// Whether any delete may be ordered after `write`.
     fn might_be_deleted(&self, write: Option<&Write>) -> bool {
-        let stamp = write.and_then(|write| write.stamp);
-        self.writes.iter().any(|other| other.value.is_none() && other.stamp.is_none_or(|own| Some(own) > stamp))
+        let timestamp = write.and_then(|write| write.timestamp);
+        self.writes.iter().any(|other| other.value.is_none() && other.timestamp.is_none_or(|own| Some(own) > timestamp))
     }
 }
 
@@ -118,13 +120,14 @@ impl History {
     /// # Errors
     /// The first violation.
     pub fn check(&self) -> Result<(), String> {
-        for (name, story) in &self.stories {
-            story.order().map_err(|why| format!("{name}: {why}"))?;
-            for read in &story.reads {
-                let found = read.found.as_ref().map(|(value, stamp)| (value.as_str(), *stamp));
-                story.allows(found, Some(read.begun)).map_err(|why| format!("{name}: {read:?}: {why}"))?;
-                let unborn = |write: &&Write| write.begun > read.ended && write.value.as_deref() == found.map(|f| f.0);
-                if let (Some(_), Some(write)) = (found, story.writes.iter().find(unborn)) {
+        for (name, operations) in &self.by_key {
+            operations.order().map_err(|why| format!("{name}: {why}"))?;
+            for read in &operations.reads {
+                let found = read.found.as_ref().map(|(value, timestamp)| (value.as_str(), *timestamp));
+                operations.allows(found, Some(read.begun)).map_err(|why| format!("{name}: {read:?}: {why}"))?;
+                let is_future =
+                    |write: &&Write| write.begun > read.ended && write.value.as_deref() == found.map(|f| f.0);
+                if let (Some(_), Some(write)) = (found, operations.writes.iter().find(is_future)) {
                     return Err(format!("{name}: {read:?} saw {write:?} before the write began"));
                 }
             }
@@ -138,13 +141,13 @@ impl History {
     /// # Errors
     /// The first violation.
     pub fn check_end(&self, owners: &[Holdings]) -> Result<(), String> {
-        for (name, story) in &self.stories {
+        for (name, operations) in &self.by_key {
             let held: Vec<_> = owners.iter().map(|owner| owner.get(name)).collect();
             if held.iter().any(|other| *other != held[0]) {
                 return Err(format!("{name}: owners hold {held:?}"));
             }
-            let found = held[0].map(|(value, stamp)| (value.as_str(), *stamp));
-            story.allows(found, None).map_err(|why| format!("{name}: at the end {found:?}: {why}"))?;
+            let found = held[0].map(|(value, timestamp)| (value.as_str(), *timestamp));
+            operations.allows(found, None).map_err(|why| format!("{name}: at the end {found:?}: {why}"))?;
         }
         Ok(())
     }
@@ -152,21 +155,21 @@ impl History {
     /// The number of acknowledged writes.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
-        self.stories.values().flat_map(|story| &story.writes).filter(|write| write.stamp.is_some()).count()
+        self.by_key.values().flat_map(|operations| &operations.writes).filter(|write| write.timestamp.is_some()).count()
     }
 
     /// The number of acknowledged writes that began between `from` and `to`.
     #[must_use]
     pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
-        let writes = self.stories.values().flat_map(|story| &story.writes);
-        writes.filter(|write| write.stamp.is_some() && (from..to).contains(&write.begun)).count()
+        let writes = self.by_key.values().flat_map(|operations| &operations.writes);
+        writes.filter(|write| write.timestamp.is_some() && (from..to).contains(&write.begun)).count()
     }
 
     fn merge(&mut self, other: Self) {
-        for (name, story) in other.stories {
-            let own = self.stories.entry(name).or_default();
-            own.writes.extend(story.writes);
-            own.reads.extend(story.reads);
+        for (name, operations) in other.by_key {
+            let own = self.by_key.entry(name).or_default();
+            own.writes.extend(operations.writes);
+            own.reads.extend(operations.reads);
         }
         self.failures.extend(other.failures);
     }
@@ -178,12 +181,12 @@ impl History {
     ///
     /// # Panics
     /// If the nodes don't converge, or a check fails.
-    pub async fn assert_settled(&self, cluster: &Cluster, clients: &[Client]) {
+    pub async fn assert_converged(&self, cluster: &Cluster, clients: &[Client]) {
         self.check().unwrap_or_else(|why| panic!("{why}"));
         let all = async || {
             let mut held = Vec::new();
             for client in clients {
-                held.push(holdings(client, self.stories.keys()).await?);
+                held.push(holdings(client, self.by_key.keys()).await?);
             }
             Ok::<_, Error>(held)
         };
@@ -215,13 +218,13 @@ async fn holdings(client: &Client, names: impl IntoIterator<Item = &String>) -> 
 
 /// Workers that concurrently put, delete and get the same few keys, through all nodes.
 #[derive(Debug)]
-pub struct Contest {
+pub struct LwwWorkload {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     workers: Vec<JoinHandle<History>>,
 }
 
-impl Contest {
+impl LwwWorkload {
     /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, keys: u64) -> Self {
@@ -267,33 +270,33 @@ async fn work(
     stop: Arc<AtomicBool>,
 ) -> History {
     let mut history = History::default();
-    let mut dice = worker.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+    let mut rng = worker.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     for _ in 0..OPERATIONS_MAX {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        let name = format!("contested-{}", (dice >> 32) % keys);
-        let story = history.stories.entry(name.clone()).or_default();
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        let name = format!("contested-{}", (rng >> 32) % keys);
+        let operations = history.by_key.entry(name.clone()).or_default();
         let begun = Instant::now();
-        let failure = if dice % 10 < 4 {
+        let failure = if rng % 10 < 4 {
             let request = get_request(key("", name));
             let options = ReadOptions { deadline_ms: Some(DEADLINE_MS), ..ReadOptions::default() };
             match client.get(GetRequest { options: Some(options), ..request }).await.map(text_and_timestamp) {
                 Ok(found) => {
-                    story.reads.push(Read { begun, ended: Instant::now(), found });
+                    operations.reads.push(Read { begun, ended: Instant::now(), found });
                     None
                 }
                 Err(failure) => Some(failure),
             }
         } else {
-            let value = (dice % 10 > 5).then(|| format!("{worker}-{}", count.fetch_add(1, Ordering::Relaxed)));
+            let value = (rng % 10 > 5).then(|| format!("{worker}-{}", count.fetch_add(1, Ordering::Relaxed)));
             let written = write(&client, &name, value.clone()).await;
-            let stamp = written.as_ref().ok().copied();
-            acknowledged.fetch_add(u64::from(stamp.is_some()), Ordering::Relaxed);
-            story.writes.push(Write { begun, ended: Instant::now(), value, stamp });
+            let timestamp = written.as_ref().ok().copied();
+            acknowledged.fetch_add(u64::from(timestamp.is_some()), Ordering::Relaxed);
+            operations.writes.push(Write { begun, ended: Instant::now(), value, timestamp });
             written.err()
         };
         if let Some(failure) = failure {
@@ -326,35 +329,39 @@ mod tests {
         *ZERO + Duration::from_secs(second)
     }
 
-    fn write(begun: u64, ended: u64, value: Option<&str>, stamp: Option<u64>) -> Write {
-        Write { begun: at(begun), ended: at(ended), value: value.map(ToOwned::to_owned), stamp }
+    fn write(begun: u64, ended: u64, value: Option<&str>, timestamp: Option<u64>) -> Write {
+        Write { begun: at(begun), ended: at(ended), value: value.map(ToOwned::to_owned), timestamp }
     }
 
     fn history(writes: Vec<Write>, reads: Vec<Read>) -> History {
-        History { stories: [("k".to_owned(), Story { writes, reads })].into(), failures: Vec::new() }
+        History { by_key: [("k".to_owned(), KeyHistory { writes, reads })].into(), failures: Vec::new() }
     }
 
     fn read(begun: u64, ended: u64, found: Option<(&str, u64)>) -> Read {
-        Read { begun: at(begun), ended: at(ended), found: found.map(|(value, stamp)| (value.to_owned(), stamp)) }
+        Read {
+            begun: at(begun),
+            ended: at(ended),
+            found: found.map(|(value, timestamp)| (value.to_owned(), timestamp)),
+        }
     }
 
     fn end(history: &History, found: Option<(&str, u64)>) -> Result<(), String> {
         let held: Holdings =
-            found.map(|(value, stamp)| ("k".to_owned(), (value.to_owned(), stamp))).into_iter().collect();
+            found.map(|(value, timestamp)| ("k".to_owned(), (value.to_owned(), timestamp))).into_iter().collect();
         history.check_end(&[held.clone(), held])
     }
 
     #[test]
     fn a_valid_last_write_wins_history_is_accepted() {
-        let unheard = write(2, 9, Some("unheard"), None);
-        let story = vec![write(0, 1, Some("a"), Some(1)), write(2, 3, Some("b"), Some(5)), unheard];
+        let unacknowledged = write(2, 9, Some("unheard"), None);
+        let operations = vec![write(0, 1, Some("a"), Some(1)), write(2, 3, Some("b"), Some(5)), unacknowledged];
         let reads = vec![
             read(0, 1, None),
             read(1, 2, Some(("a", 1))),
             read(2, 3, Some(("b", 5))),
             read(4, 5, Some(("unheard", 6))),
         ];
-        let history = history(story, reads);
+        let history = history(operations, reads);
         assert_eq!(history.check(), Ok(()));
         assert_eq!(end(&history, Some(("b", 5))), Ok(()));
         assert_eq!(end(&history, Some(("unheard", 7))), Ok(()));

@@ -40,7 +40,7 @@ impl Hosts {
     /// If the user lacks privileges, `ip` or `nft` is missing, or the kernel has no bridges.
     pub fn make(count: u8) -> Result<Self, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        sweep();
+        remove_orphans();
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let network = free_network(process + number)?;
         // Created first, so that its `Drop` cleans up if a later step fails.
@@ -159,7 +159,7 @@ fn remove(name: &str) {
 }
 
 /// Removes the namespaces of test runs that were killed.
-fn sweep() {
+fn remove_orphans() {
     for name in namespaces() {
         let process = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
         let Some(process) = process.and_then(|process| process.parse::<u32>().ok()) else { continue };

@@ -20,13 +20,13 @@ mod node;
 mod python;
 mod text;
 
-pub use causal::{Carts, CausalHistory, CausalRead, CausalStory, CausalWrite, Siblings};
+pub use causal::{CausalHistory, CausalKeyHistory, CausalRead, CausalWorkload, CausalWrite, Siblings};
 pub use client::{TextClient, definition, text, texts};
 pub use cluster::{Cluster, NodeSetup};
-pub use command::{Output, curl, mks, mks_at, mks_json, mks_patiently, mks_repair, run, run_patiently, skipped};
-pub use history::{Contest, History, Holdings, Read, Story, Write};
+pub use command::{Output, curl, mks, mks_at, mks_json, mks_repair, mks_slow, run, run_slow, skipped};
+pub use history::{History, Holdings, KeyHistory, LwwWorkload, Read, Write};
 pub use hosts::Hosts;
 pub use load::{Load, Report};
-pub use node::{Node, PATIENCE, copy_directory, mks_binary};
+pub use node::{Node, WAIT_MAX, copy_directory, mks_binary};
 pub use python::{python_modules, python_venv};
 pub use text::{metric, metric_sum};

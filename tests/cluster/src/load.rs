@@ -1,7 +1,7 @@
 //! A background load of puts and gets that records which writes were acknowledged.
 
 use crate::client::{TextClient as _, text};
-use crate::node::PATIENCE;
+use crate::node::WAIT_MAX;
 use mks_client::{Client, Error, get_request, key, put_request};
 use mks_proto::v1::Durability;
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Report {
     ///
     /// # Panics
     /// If a request failed, a put is lost, or there were too few requests to be meaningful.
-    pub async fn assert_unnoticed(&self, client: &Client) {
+    pub async fn assert_unaffected(&self, client: &Client) {
         let Self { acknowledged, failures, times } = self;
         assert!(failures.is_empty(), "{} requests failed: {failures:#?}", failures.len());
         assert!(times.len() > 100, "too few responses: {}", times.len());
@@ -82,27 +82,27 @@ impl Load {
     /// Starts `workers`, spread over `clients`. Needs a multi-threaded runtime, because the test itself blocks.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, durability: Durability) -> Self {
-        let asker = |worker: usize| Asker { clients: vec![clients[worker % clients.len()].clone()], tries: 1 };
-        Self::of((0..workers).map(asker), durability)
+        let retrier = |worker: usize| Retrier { clients: vec![clients[worker % clients.len()].clone()], tries: 1 };
+        Self::of((0..workers).map(retrier), durability)
     }
 
     /// Like [`Load::start`], but a worker retries a failed request on the next node.
     #[must_use]
-    pub fn start_stubborn(clients: &[Client], workers: usize, durability: Durability) -> Self {
-        let asker = |worker: usize| {
+    pub fn start_with_failover(clients: &[Client], workers: usize, durability: Durability) -> Self {
+        let retrier = |worker: usize| {
             let first = worker % clients.len();
-            Asker { clients: [&clients[first..], &clients[..first]].concat(), tries: TRIES }
+            Retrier { clients: [&clients[first..], &clients[..first]].concat(), tries: TRIES }
         };
-        Self::of((0..workers).map(asker), durability)
+        Self::of((0..workers).map(retrier), durability)
     }
 
-    fn of(askers: impl Iterator<Item = Asker>, durability: Durability) -> Self {
+    fn of(retriers: impl Iterator<Item = Retrier>, durability: Durability) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
-        let spawn = |(worker, asker)| {
-            tokio::spawn(work(asker, worker, durability, Arc::clone(&acknowledged), Arc::clone(&stop)))
+        let spawn = |(worker, retrier)| {
+            tokio::spawn(work(retrier, worker, durability, Arc::clone(&acknowledged), Arc::clone(&stop)))
         };
-        let workers = askers.enumerate().map(spawn).collect();
+        let workers = retriers.enumerate().map(spawn).collect();
         Self { stop, acknowledged, workers }
     }
 
@@ -133,17 +133,17 @@ impl Load {
 
 /// Sends a worker's requests, and retries a failed request on the next node.
 #[derive(Debug)]
-struct Asker {
+struct Retrier {
     clients: Vec<Client>,
     /// Attempts per request.
     tries: usize,
 }
 
-impl Asker {
-    async fn ask<T, F: Future<Output = Result<T, Error>>>(&self, ask: impl Fn(Client) -> F) -> Result<T, Error> {
+impl Retrier {
+    async fn send<T, F: Future<Output = Result<T, Error>>>(&self, send: impl Fn(Client) -> F) -> Result<T, Error> {
         let mut last = None;
         for client in self.clients.iter().cycle().take(self.tries) {
-            match ask(client.clone()).await {
+            match send(client.clone()).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => last = Some(failure),
             }
@@ -154,7 +154,7 @@ impl Asker {
 }
 
 async fn work(
-    asker: Asker,
+    retrier: Retrier,
     worker: usize,
     durability: Durability,
     acknowledged: Arc<AtomicU64>,
@@ -178,7 +178,7 @@ async fn work(
             let put = put.clone();
             async move { client.put(put).await }
         };
-        if let Err(failure) = asker.ask(ask).await {
+        if let Err(failure) = retrier.send(ask).await {
             report.failures.push((begun, format!("put {name}: {failure:?}")));
             continue;
         }
@@ -192,7 +192,7 @@ async fn work(
             let get = get.clone();
             async move { client.get(get).await.map(text) }
         };
-        match asker.ask(ask).await {
+        match retrier.send(ask).await {
             Ok(found) => {
                 assert_eq!(found.as_ref(), Some(&value), "a quorum read missed the acknowledged put of {name}");
                 report.times.push(begun.elapsed());
@@ -207,7 +207,7 @@ async fn work(
 pub(crate) async fn wait_for(acknowledged: &AtomicU64, further: u64) {
     let (begun, enough) = (Instant::now(), acknowledged.load(Ordering::Relaxed) + further);
     while acknowledged.load(Ordering::Relaxed) < enough {
-        assert!(begun.elapsed() < PATIENCE, "{further} writes were not acknowledged within {PATIENCE:?}");
+        assert!(begun.elapsed() < WAIT_MAX, "{further} writes were not acknowledged within {WAIT_MAX:?}");
         pause().await;
     }
 }

@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// How long a test waits for a condition. Only a failing test or a busy machine takes this long.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The default deadline of requests.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// The polling interval.
@@ -163,7 +163,7 @@ impl Node {
         self.start_logging_to(log.into());
     }
 
-    /// Like [`Node::start`], but the node logs to `stderr`.
+    /// Like [`Node::start_request`], but the node logs to `stderr`.
     pub fn start_logging_to(&mut self, stderr: Stdio) {
         assert!(!self.running(), "node {} is already running", self.id);
         let binary = self.binary.clone().unwrap_or_else(mks_binary);
@@ -219,14 +219,14 @@ impl Node {
     pub fn wait_exit(&mut self) -> ExitStatus {
         let begin = Instant::now();
         let child = self.child.as_mut().expect("the node was started");
-        while begin.elapsed() < PATIENCE {
+        while begin.elapsed() < WAIT_MAX {
             if let Some(status) = child.try_wait().expect("a child can be waited for") {
                 self.child = None;
                 return status;
             }
             std::thread::sleep(POLL);
         }
-        panic!("node {} still runs after {PATIENCE:?}; its log ends with\n{}", self.id, self.log_tail());
+        panic!("node {} still runs after {WAIT_MAX:?}; its log ends with\n{}", self.id, self.log_tail());
     }
 
     /// Sends `SIGTERM`, and waits until the process has exited.
@@ -253,7 +253,7 @@ impl Node {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         // Avoids curl: starting a process for each poll would take a whole core.
-        let ask = || -> io::Result<bool> {
+        let probe = || -> io::Result<bool> {
             let mut stream = TcpStream::connect_timeout(&self.http_address(), DEADLINE)?;
             stream.set_read_timeout(Some(DEADLINE))?;
             let request = format!("GET /ready HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.http_address());
@@ -261,7 +261,7 @@ impl Node {
             let mut answer = Vec::new();
             stream.read_to_end(&mut answer).map(|_| answer.starts_with(b"HTTP/1.1 200"))
         };
-        ask().unwrap_or(false)
+        probe().unwrap_or(false)
     }
 
     /// Waits until the node serves clients.
@@ -273,8 +273,8 @@ impl Node {
         while !self.is_ready() {
             assert!(self.running(), "node {} stopped; its log ends with\n{}", self.id, self.log_tail());
             assert!(
-                begin.elapsed() < PATIENCE,
-                "node {} is not ready after {PATIENCE:?}; its log ends with\n{}",
+                begin.elapsed() < WAIT_MAX,
+                "node {} is not ready after {WAIT_MAX:?}; its log ends with\n{}",
                 self.id,
                 self.log_tail()
             );

@@ -4,7 +4,7 @@ use crate::scrub::{self, KEYS, QUIET, held, name, put, stored};
 use mks_client::Client;
 use mks_proto::v1::Durability;
 use mks_store::{Options, open};
-use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, TextClient as _, metric, mks, mks_patiently};
+use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, TextClient as _, metric, mks, mks_slow};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -27,11 +27,11 @@ fn chain(key: &Path) -> String {
 }
 
 /// Whether any file below `directory` contains `text`.
-fn shows(directory: &Path, text: &str) -> bool {
+fn contains_text(directory: &Path, text: &str) -> bool {
     fs::read_dir(directory).unwrap().flatten().any(|entry| {
         let path = entry.path();
         let holds = |bytes: Vec<u8>| bytes.windows(text.len()).any(|window| window == text.as_bytes());
-        if path.is_dir() { shows(&path, text) } else { holds(fs::read(&path).unwrap()) }
+        if path.is_dir() { contains_text(&path, text) } else { holds(fs::read(&path).unwrap()) }
     })
 }
 
@@ -74,7 +74,7 @@ async fn an_encrypting_node_works_with_plain_nodes_and_repairs_corruption() {
     assert!(metric(&metrics, "mks_adapter_packed_total", &["adapter=\"encrypt\""]) >= KEYS as f64);
     for id in 1..=3 {
         assert!(cluster.node_mut(id).terminate().success());
-        let shown = shows(&cluster.node(id).data_dir().join("store"), "value of 0007");
+        let shown = contains_text(&cluster.node(id).data_dir().join("store"), "value of 0007");
         assert_eq!(shown, id != 2, "node {id}");
     }
     for id in [1, 3] {
@@ -105,13 +105,13 @@ async fn an_encrypting_node_works_with_plain_nodes_and_repairs_corruption() {
     assert!(cluster.node(2).log().contains("values name another key or form"));
     assert_eq!(held(&cluster.node(2).client()).await, KEYS);
     assert!(cluster.node_mut(2).terminate().success());
-    let shown = shows(&cluster.node(2).data_dir().join("store"), &format!("value of {:04}", 7));
+    let shown = contains_text(&cluster.node(2).data_dir().join("store"), &format!("value of {:04}", 7));
     assert!(!shown, "no plaintext of the corrupt record is on disk: {}", name(7));
 }
 
 fn migrate(node: &Node, from: &str, to: &str) -> mks_tests_cluster::Output {
     let config = node.config_path().to_string_lossy().into_owned();
-    mks_patiently(&["--json", "storage", "migrate", "--config", &config, "--from", from, "--to", to])
+    mks_slow(&["--json", "storage", "migrate", "--config", &config, "--from", from, "--to", to])
 }
 
 /// Starts a migration and kills it after 300 ms.
@@ -138,7 +138,7 @@ async fn a_rolling_migration_to_compression_and_encryption_loses_nothing() {
     for i in 0..KEYS {
         clients[0].put_text(&name(i), &format!("value of {i:04}")).await.unwrap();
     }
-    let load = Load::start_stubborn(&clients, 4, Durability::Sync);
+    let load = Load::start_with_failover(&clients, 4, Durability::Sync);
     for id in 1..=3 {
         let key = storage_key(&cluster, &format!("storage-{id}.key"));
         let encrypted = chain(&key);
@@ -173,12 +173,12 @@ async fn a_rolling_migration_to_compression_and_encryption_loses_nothing() {
     cluster.node_mut(3).wait_ready();
     assert!(cluster.node(3).log().contains("the store was copied"));
     cluster.wait_back(3).await;
-    load.stop().await.assert_unnoticed(&clients[1]).await;
+    load.stop().await.assert_unaffected(&clients[1]).await;
     for client in &clients {
         assert_eq!(held(client).await, KEYS);
     }
     for id in 1..=3 {
         assert!(cluster.node_mut(id).terminate().success());
-        assert_eq!(shows(&cluster.node(id).data_dir().join("store"), "value of 0007"), id == 3, "node {id}");
+        assert_eq!(contains_text(&cluster.node(id).data_dir().join("store"), "value of 0007"), id == 3, "node {id}");
     }
 }

@@ -55,7 +55,7 @@ fn dropped(node: &Node) -> f64 {
 }
 
 /// Sends bytes, and waits briefly for a response or for the connection to close.
-fn talk(address: SocketAddr, bytes: &[u8]) {
+fn send_raw(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     stream.set_write_timeout(Some(Duration::from_secs(5))).unwrap();
@@ -73,14 +73,17 @@ async fn garbage_bytes_on_every_tcp_port_harm_nothing() {
         let node = cluster.node(id);
         for address in [node.client_address(), node.peer_address(), node.http_address()] {
             for size in [0, 1, 9, 500, 100_000] {
-                talk(address, &noise.bytes(size));
+                send_raw(address, &noise.bytes(size));
             }
             // A valid HTTP/2 preface, so that the garbage reaches the frame parser.
-            talk(address, &[PREFACE, &noise.bytes(2_000)].concat());
+            send_raw(address, &[PREFACE, &noise.bytes(2_000)].concat());
             // A settings frame, then a frame that claims 16 MiB.
-            talk(address, &[PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0], &[0xff; 64]].concat());
-            talk(address, b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\nTransfer-Encoding: nonsense\r\n\r\n");
-            talk(address, &[b"GET /get?key=", "%".repeat(100_000).as_bytes(), b" HTTP/1.1\r\n\r\n"].concat());
+            send_raw(address, &[PREFACE, &[0, 0, 0, 4, 0, 0, 0, 0, 0], &[0xff; 64]].concat());
+            send_raw(
+                address,
+                b"GET / HTTP/1.1\r\nHost: x\r\nContent-Length: -1\r\nTransfer-Encoding: nonsense\r\n\r\n",
+            );
+            send_raw(address, &[b"GET /get?key=", "%".repeat(100_000).as_bytes(), b" HTTP/1.1\r\n\r\n"].concat());
         }
     }
     assert_unharmed(&mut cluster).await;
@@ -107,25 +110,25 @@ async fn truncated_altered_and_replayed_datagrams_are_dropped_and_counted() {
     // Bind the address of a killed node to capture real gossip datagrams.
     let place = cluster.node(3).peer_address();
     cluster.node_mut(3).kill();
-    let ear = UdpSocket::bind(place).unwrap();
-    ear.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let mut heard = Vec::new();
+    let socket = UdpSocket::bind(place).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    let mut captured = Vec::new();
     let mut buffer = [0; 65_536];
-    while heard.len() < 5 {
-        let length = ear.recv(&mut buffer).expect("the others probe the dead node");
-        heard.push(buffer[..length].to_vec());
+    while captured.len() < 5 {
+        let length = socket.recv(&mut buffer).expect("the others probe the dead node");
+        captured.push(buffer[..length].to_vec());
     }
 
     let before = dropped(cluster.node(1)) + dropped(cluster.node(2));
     let mut sent = 0.0;
-    for original in &heard {
+    for original in &captured {
         for cut in 0..original.len() {
             let mut changed = original.clone();
             changed[cut] ^= 1 << (cut % 8);
             for target in [cluster.node(1).peer_address(), cluster.node(2).peer_address()] {
-                ear.send_to(&original[..cut], target).unwrap();
-                ear.send_to(&changed, target).unwrap();
-                ear.send_to(original, target).unwrap();
+                socket.send_to(&original[..cut], target).unwrap();
+                socket.send_to(&changed, target).unwrap();
+                socket.send_to(original, target).unwrap();
                 sent += 3.0;
             }
             // Pace the datagrams. Otherwise the kernel drops them before the node reads them.
@@ -139,7 +142,7 @@ async fn truncated_altered_and_replayed_datagrams_are_dropped_and_counted() {
             dropped(cluster.node(1)) + dropped(cluster.node(2)) > before + sent / 2.0
         })
         .await;
-    drop(ear);
+    drop(socket);
     cluster.node_mut(3).start();
     cluster.wait_ready();
     assert_unharmed(&mut cluster).await;

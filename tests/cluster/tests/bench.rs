@@ -1,6 +1,6 @@
 //! `mks bench --against` with real servers of etcd and Redis.
 
-use mks_tests_cluster::{Cluster, mks_binary, mks_patiently, run, skipped};
+use mks_tests_cluster::{Cluster, mks_binary, mks_slow, run, skipped};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -27,7 +27,7 @@ fn other_stores_get_the_same_load_and_are_cleaned_up() {
     std::fs::create_dir(&scratch).unwrap();
     let bench = |more: &[&str]| {
         let common = ["--addr", &address, "bench", "--against", "redis,etcd", "--dir", scratch.to_str().unwrap()];
-        let output = mks_patiently(&[&common[..], &LOAD, more].concat());
+        let output = mks_slow(&[&common[..], &LOAD, more].concat());
         assert_eq!(output.status, 0, "{output:?}");
         assert!(is_empty(&scratch));
         output
@@ -82,6 +82,6 @@ fn a_missing_store_is_reported_before_the_benchmark_starts() {
 
 #[test]
 fn engine_dir_is_refused_without_the_limits_flag() {
-    let output = mks_patiently(&["bench", "--engine-dir", "/tmp"]);
+    let output = mks_slow(&["bench", "--engine-dir", "/tmp"]);
     assert!(output.status == 2 && output.stderr.contains("--limits"), "{output:?}");
 }

@@ -41,9 +41,9 @@ fn output_is_a_table_by_default_and_json_on_request() {
     let cluster = Cluster::of(3);
     let addresses = cluster.addresses();
     for command in [vec!["status"], vec!["ring"], vec!["keyspace", "list"]] {
-        let people = mks_at(&addresses, &command);
-        assert_eq!(people.status, 0, "{command:?}: {people:?}");
-        assert!(serde_json::from_slice::<Value>(&people.stdout).is_err(), "{command:?} prints no JSON by default");
+        let table = mks_at(&addresses, &command);
+        assert_eq!(table.status, 0, "{command:?}: {table:?}");
+        assert!(serde_json::from_slice::<Value>(&table.stdout).is_err(), "{command:?} prints no JSON by default");
         assert!(!mks_json(&addresses, &command).is_null(), "{command:?}");
     }
     let status = mks_at(&addresses, &["status"]).text();

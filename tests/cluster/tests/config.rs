@@ -5,7 +5,7 @@ use mks_tests_cluster::{Cluster, NodeSetup};
 #[test]
 fn an_unknown_setting_is_refused_with_its_line_and_name() {
     let cluster = Cluster::empty();
-    let mut node = cluster.stranger(1, "mistaken", &NodeSetup::founder(1));
+    let mut node = cluster.unlisted_node(1, "mistaken", &NodeSetup::founder(1));
     node.configure("[node]\nid = 1\nidd = 2");
     let log = node.start_refused();
     assert!(log.contains("mks.toml:3") && log.contains("idd"), "the message names the line and the setting:\n{log}");
@@ -17,15 +17,15 @@ fn a_key_that_others_could_read_is_refused() {
     use std::os::unix::fs::PermissionsExt as _;
     let cluster = Cluster::empty();
     std::fs::set_permissions(cluster.key_path(), std::fs::Permissions::from_mode(0o644)).unwrap();
-    let log = cluster.stranger(1, "open", &NodeSetup::founder(1)).start_refused();
+    let log = cluster.unlisted_node(1, "open", &NodeSetup::founder(1)).start_refused();
     assert!(log.contains("chmod 600"), "the message says what to do:\n{log}");
 
-    let mut pod = cluster.stranger(1, "pod", &NodeSetup::founder(1));
+    let mut pod = cluster.unlisted_node(1, "pod", &NodeSetup::founder(1));
     pod.set_wrapper(&["KUBERNETES_SERVICE_HOST=127.0.0.1"]);
     assert!(pod.start_refused().contains("defaultMode: 0440"));
 
     std::fs::remove_file(cluster.key_path()).unwrap();
-    let log = cluster.stranger(2, "absent", &NodeSetup::founder(1)).start_refused();
+    let log = cluster.unlisted_node(2, "absent", &NodeSetup::founder(1)).start_refused();
     assert!(log.contains("cluster.key"), "the message names the file:\n{log}");
 }
 
@@ -33,7 +33,7 @@ fn a_key_that_others_could_read_is_refused() {
 fn a_port_in_use_is_refused_with_its_address() {
     let cluster = Cluster::of(1);
     // A second node with its own directory and id, but with the client address of node 1.
-    let mut second = cluster.stranger(9, "second", &NodeSetup::founder(1));
+    let mut second = cluster.unlisted_node(9, "second", &NodeSetup::founder(1));
     let taken = cluster.node(1).client_address().to_string();
     second.set_arguments(&["--set", &format!("listen.client={taken}")]);
     let log = second.start_refused();
@@ -47,14 +47,14 @@ fn a_node_with_another_cluster_key_cannot_join() {
     let key = cluster.path("other.key");
     std::fs::write(&key, "ab".repeat(32)).unwrap();
     std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
-    let mut stranger = cluster.stranger(2, "stranger", &NodeSetup::joiner(&[1]));
-    stranger.set_arguments(&["--set", &format!("cluster.key_file={}", key.display())]);
-    stranger.start();
+    let mut outsider = cluster.unlisted_node(2, "stranger", &NodeSetup::joiner(&[1]));
+    outsider.set_arguments(&["--set", &format!("cluster.key_file={}", key.display())]);
+    outsider.start();
     let begun = std::time::Instant::now();
-    while !stranger.log().contains("key") {
-        assert!(begun.elapsed().as_secs() < 60, "the log does not mention the key:\n{}", stranger.log());
+    while !outsider.log().contains("key") {
+        assert!(begun.elapsed().as_secs() < 60, "the log does not mention the key:\n{}", outsider.log());
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
-    assert!(!stranger.is_ready(), "a node with another key serves no client");
+    assert!(!outsider.is_ready(), "a node with another key serves no client");
     assert!(cluster.node(1).is_ready() && cluster.node_mut(1).running());
 }

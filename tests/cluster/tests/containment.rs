@@ -1,7 +1,7 @@
 //! Fault isolation: a failing plugin is stopped, reported and quarantined, and clients of other keyspaces are not
 //! affected.
 
-use crate::plugins_life::{WAYS, ask, built, done, install, refusal, settled_by, shown, versions};
+use crate::plugin_lifecycle::{FAILURES, ask, built, done, install, refusal, shown, versions, wait_resolver};
 use mks_client::{Channel, Client, Retry, key, put_request};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Durability, InstallPluginRequest};
@@ -15,24 +15,24 @@ const FLOOD_MIB: usize = 200;
 const P99_MAX: Duration = Duration::from_secs(2);
 
 /// Starts a background load with failover on the keyspace "default".
-pub(crate) fn others(cluster: &Cluster) -> Load {
+pub(crate) fn background_load(cluster: &Cluster) -> Load {
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
-    Load::start_stubborn(&clients, 2, Durability::Os)
+    Load::start_with_failover(&clients, 2, Durability::Os)
 }
 
 /// Stops the background load, and asserts that no request failed, no write was lost, and the p99 is within its limit.
-pub(crate) async fn unnoticed(others: Load, client: &Client) {
+pub(crate) async fn assert_load_unaffected(others: Load, client: &Client) {
     let report = others.stop().await;
-    report.assert_unnoticed(client).await;
+    report.assert_unaffected(client).await;
     let p99 = report.p99();
     assert!(p99 < P99_MAX, "the p99 was {p99:?} over {} requests", report.times.len());
 }
 
 /// Triggers resolver failures in the keyspace "docs" until all nodes have quarantined the plugin. Asserts that both
 /// versions of each key are kept.
-pub(crate) async fn provoke(cluster: &Cluster, plugin: &str, bytes: usize) {
+pub(crate) async fn trigger_quarantine(cluster: &Cluster, plugin: &str, bytes: usize) {
     let mut number = 0;
-    let put_aside = async |cluster: &Cluster| {
+    let is_quarantined = async |cluster: &Cluster| {
         let name = format!("{bytes}-{number}");
         number += 1;
         for (id, value) in [(1, "small".to_owned()), (2, "x".repeat(bytes))] {
@@ -42,13 +42,13 @@ pub(crate) async fn provoke(cluster: &Cluster, plugin: &str, bytes: usize) {
         assert_eq!(versions(cluster, 3, "docs", &name).await, 2, "a failure keeps both versions");
         (1..=3).all(|id| shown(cluster, id, plugin).is_some_and(|shown| shown["quarantine"].is_object()))
     };
-    cluster.eventually(&format!("{plugin} is quarantined after values of {bytes} bytes"), put_aside).await;
+    cluster.eventually(&format!("{plugin} is quarantined after values of {bytes} bytes"), is_quarantined).await;
 }
 
 /// The number of epoch log entries that quarantined a plugin.
 fn quarantines(cluster: &Cluster) -> u64 {
-    let told = done(&ask(cluster, 2, &["epoch"]));
-    let events = told["events"].as_array().unwrap().iter();
+    let epoch_log = done(&ask(cluster, 2, &["epoch"]));
+    let events = epoch_log["events"].as_array().unwrap().iter();
     let quarantines = events.filter(|event| event["what"].as_str().unwrap().contains("was quarantined by"));
     quarantines.map(|event| event["times"].as_u64().unwrap()).sum()
 }
@@ -60,34 +60,34 @@ async fn a_failing_resolver_is_quarantined_without_affecting_other_clients() {
         Err(reason) => return skipped("a_failing_resolver_is_quarantined_without_affecting_other_clients", &reason),
     };
     let cluster = Cluster::of(3);
-    let others = others(&cluster);
+    let others = background_load(&cluster);
     for component in [&built.wild, &built.biggest] {
         done(&install(&cluster, 1, component));
     }
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", "wild"]));
-    settled_by(&cluster, "docs", "wild@1.0.0").await;
-    for (times, (bytes, _, said)) in (1..).zip(WAYS) {
-        provoke(&cluster, "wild@1.0.0", bytes).await;
+    wait_resolver(&cluster, "docs", "wild@1.0.0").await;
+    for (times, (bytes, _, expected)) in (1..).zip(FAILURES) {
+        trigger_quarantine(&cluster, "wild@1.0.0", bytes).await;
         let reason = shown(&cluster, 3, "wild@1.0.0").unwrap()["quarantine"]["reason"].to_string();
-        assert!(reason.contains("5 failures within a minute") && reason.contains(said), "{reason}");
+        assert!(reason.contains("5 failures within a minute") && reason.contains(expected), "{reason}");
         assert_eq!(quarantines(&cluster), times, "one entry for all nodes");
         done(&ask(&cluster, 2, &["plugin", "alter", "wild", "--release"]));
     }
 
     // The next resolver of the keyspace still finds all versions.
     done(&ask(&cluster, 1, &["keyspace", "alter", "docs", "--resolver", "biggest"]));
-    settled_by(&cluster, "docs", "biggest@0.1.0").await;
-    for (bytes, ..) in WAYS {
+    wait_resolver(&cluster, "docs", "biggest@0.1.0").await;
+    for (bytes, ..) in FAILURES {
         let found = cluster.node(3).client().get_text_in("docs", &format!("{bytes}-0")).await.unwrap();
         assert_eq!(found.map(|value| value.len()), Some(bytes));
     }
-    unnoticed(others, &cluster.node(2).client()).await;
+    assert_load_unaffected(others, &cluster.node(2).client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refused() {
     let cluster = Cluster::of(3);
-    let others = others(&cluster);
+    let others = background_load(&cluster);
     let contract =
         |version: &str| format!("(instance $i) (export \"my-key-store:resolver/resolve@{version}\" (instance $i))");
     let clock = "(import \"wasi:clocks/wall-clock@0.2.0\" (instance (export \"now\" (func (result u64)))))";
@@ -97,11 +97,11 @@ async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refus
         (contract("0.0.9"), "was built for my-key-store:resolver/resolve@0.0.9, and this node supports"),
         (contract("0.2.0"), "was built for my-key-store:resolver/resolve@0.2.0, and this node supports"),
     ];
-    for (text, said) in refused {
+    for (text, expected) in refused {
         let component = cluster.path("refused.wasm");
         std::fs::write(&component, wat::parse_str(format!("(component {text})")).unwrap()).unwrap();
         let (reason, message) = refusal(&install(&cluster, 1, &component));
-        assert!(reason == "BAD_PLUGIN" && message.contains(said), "{reason}: {message}");
+        assert!(reason == "BAD_PLUGIN" && message.contains(expected), "{reason}: {message}");
     }
 
     let client = cluster.node(2).client();
@@ -119,5 +119,5 @@ async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refus
     for id in 1..=3 {
         assert_eq!(done(&ask(&cluster, id, &["plugin", "list"]))["plugins"].as_array().map(Vec::len), Some(0));
     }
-    unnoticed(others, &client).await;
+    assert_load_unaffected(others, &client).await;
 }

@@ -51,12 +51,12 @@ async fn keyspace(cluster: &Cluster, data_type: &str) -> Vec<Client> {
     let made = made.keyspace.unwrap();
     assert_eq!((made.data_type(), made.causal(), &made.resolver), (data_type, true, &None));
     for client in &clients {
-        knows(cluster, client, data_type).await;
+        wait_for_keyspace(cluster, client, data_type).await;
     }
     clients
 }
 
-async fn knows(cluster: &Cluster, client: &Client, keyspace: &str) {
+async fn wait_for_keyspace(cluster: &Cluster, client: &Client, keyspace: &str) {
     let unknown = |failure: Error| failure.reason() == "UNKNOWN_KEYSPACE";
     cluster.eventually("the keyspace is known", async |_| !view(client, keyspace, "").await.is_err_and(unknown)).await;
 }
@@ -94,7 +94,7 @@ async fn a_counter_keeps_every_acknowledged_addition_when_a_node_is_killed() {
     };
     let work = |part: u128, times| {
         let all = adders(times).into_iter().map(|(client, seed, times)| count(client, &known, part << 8 | seed, times));
-        futures_of(all.collect())
+        join_all(all.collect())
     };
     work(1, 20).await;
     let sum = 60.to_string();
@@ -119,7 +119,7 @@ async fn a_counter_keeps_every_acknowledged_addition_when_a_node_is_killed() {
 }
 
 /// Runs the futures concurrently on the current task.
-async fn futures_of<F: Future<Output = ()>>(futures: Vec<F>) {
+async fn join_all<F: Future<Output = ()>>(futures: Vec<F>) {
     let mut futures: Vec<_> = futures.into_iter().map(Box::pin).collect();
     std::future::poll_fn(move |cx| {
         futures.retain_mut(|future| future.as_mut().poll(cx).is_pending());
@@ -136,7 +136,7 @@ async fn a_retried_operation_counts_once_through_owners_and_non_owners() {
     let mut sum = 0;
     for (round, id) in (1..=4).enumerate() {
         let client = cluster.node(id).client();
-        knows(&cluster, &client, "pn-counter").await;
+        wait_for_keyspace(&cluster, &client, "pn-counter").await;
         for _ in 0..3 {
             apply_as(&client, "pn-counter", "add 5", 77 + round as u128).await.unwrap();
         }

@@ -1,6 +1,6 @@
 //! A dropped keyspace is deleted on every node, including a node that was down. Its name stays reserved until then.
 
-use crate::plugins_life::{ask, done, refusal};
+use crate::plugin_lifecycle::{ask, done, refusal};
 use mks_client::{key, put_request};
 use mks_tests_cluster::{Cluster, TextClient as _, mks, mks_repair};
 

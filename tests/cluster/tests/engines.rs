@@ -1,10 +1,12 @@
 //! Storage engines: each node selects its own engine through an adapter plugin, and can migrate to another engine.
 
-use crate::kills::assert_sums_are_true;
+use crate::kills::assert_digests_match;
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::{PutRequest, WriteOptions};
 use mks_store::{BUILT, Engine};
-use mks_tests_cluster::{Cluster, Contest, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair, skipped};
+use mks_tests_cluster::{
+    Cluster, LwwWorkload, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair, skipped,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -117,24 +119,24 @@ async fn a_node_changes_its_engine_by_config_and_keeps_all_data() {
     );
 
     // Migrate back, this time after a kill and under load.
-    let contest = Contest::start(&clients, 2, KEYS);
-    contest.writes(100).await;
+    let workload = LwwWorkload::start(&clients, 2, KEYS);
+    workload.writes(100).await;
     cluster.node_mut(2).kill();
-    assert!(assert_sums_are_true(cluster.node(2), Engine::RocksDb) >= KEYS as usize);
+    assert!(assert_digests_match(cluster.node(2), Engine::RocksDb) >= KEYS as usize);
     assert_swapped(&mut cluster, 2, &joiner, "fjall").await;
-    contest.writes(50).await;
-    let history = contest.stop().await;
+    workload.writes(50).await;
+    let history = workload.stop().await;
     assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     for id in 1..=3 {
         repair(&cluster, id).await;
     }
-    history.assert_settled(&cluster, &clients).await;
+    history.assert_converged(&cluster, &clients).await;
     for number in 0..KEYS {
         let found = clients[1].get_text(&format!("kept-{number}")).await.unwrap();
         assert_eq!(found, Some(format!("value {number}")));
     }
     cluster.node_mut(2).kill();
-    assert!(assert_sums_are_true(cluster.node(2), Engine::Fjall) >= KEYS as usize);
+    assert!(assert_digests_match(cluster.node(2), Engine::Fjall) >= KEYS as usize);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,16 +148,16 @@ async fn a_sandboxed_engine_keeps_acknowledged_writes_through_kills_and_migratio
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let store = clients[1].status().await.unwrap().store.unwrap();
     assert_eq!(store.engine, "bitcask", "{store:?}");
-    let contest = Contest::start(&clients, 2, KEYS);
+    let workload = LwwWorkload::start(&clients, 2, KEYS);
     for kill in 0..KILLS {
         tokio::time::sleep(Duration::from_millis(200 + kill * 130)).await;
         cluster.node_mut(2).kill();
         cluster.node_mut(2).start();
         cluster.node_mut(2).wait_ready();
     }
-    let history = contest.stop().await;
+    let history = workload.stop().await;
     assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
-    history.assert_settled(&cluster, &clients).await;
+    history.assert_converged(&cluster, &clients).await;
     // A component file with the same engine name opens the same store. The store then migrates to a native engine and
     // back.
     let path = cluster.path("my-engine.wasm");
@@ -170,7 +172,7 @@ async fn a_sandboxed_engine_keeps_acknowledged_writes_through_kills_and_migratio
         assert!(cluster.node_mut(2).terminate().success());
         assert_swapped(&mut cluster, 2, &joiner, engine).await;
     }
-    history.assert_settled(&cluster, &clients).await;
+    history.assert_converged(&cluster, &clients).await;
 }
 
 /// The file of a built-in component, which the build embeds in the binary.
@@ -212,7 +214,7 @@ fn a_file_that_is_not_an_adapter_is_refused() {
     std::fs::write(&empty, b"").unwrap();
     for (number, path) in [(1, garbage), (2, empty)] {
         let setup = NodeSetup::founder(1).with_adapter(&path.to_string_lossy());
-        let log = cluster.stranger(number, &format!("refused-{number}"), &setup).start_refused();
+        let log = cluster.unlisted_node(number, &format!("refused-{number}"), &setup).start_refused();
         assert!(log.contains(&*path.to_string_lossy()), "the message names the file:\n{log}");
     }
 }

@@ -78,7 +78,7 @@ async fn the_cluster_survives_the_loss_of_its_bootstrap_node_and_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_with_sync_is_lost_when_all_nodes_are_killed_at_once() {
     let mut cluster = Cluster::of(3);
-    let mut promised = std::collections::BTreeMap::new();
+    let mut acknowledged = std::collections::BTreeMap::new();
     for round in 0..2 {
         let load = Load::start(&clients(&cluster, &[1, 2, 3]), WORKERS, Durability::Sync);
         run_for(Duration::from_secs(2)).await;
@@ -86,12 +86,12 @@ async fn nothing_acknowledged_with_sync_is_lost_when_all_nodes_are_killed_at_onc
         let report = load.stop().await;
         assert!(report.acknowledged.len() > 20, "too few writes: {}", report.acknowledged.len());
         // The second round writes the same keys with the same values again, so both rounds may be checked at the end.
-        promised.extend(report.acknowledged);
+        acknowledged.extend(report.acknowledged);
 
         cluster.nodes().for_each(Node::start);
         cluster.wait_ready();
         let client = cluster.node(1 + round).client();
-        for (name, value) in &promised {
+        for (name, value) in &acknowledged {
             assert_eq!(client.get_text(name).await.unwrap().as_ref(), Some(value), "{name} was acknowledged");
         }
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tonic::Code;
 
 /// Limit on the latency of a well-behaved client during a flood. Request deadlines are longer.
-const PATIENT: Duration = Duration::from_secs(3);
+const LATENCY_MAX: Duration = Duration::from_secs(3);
 /// Limit on the memory growth of a node during a flood, in bytes.
 const GROWTH_MAX: f64 = (96 << 20) as f64;
 
@@ -25,7 +25,7 @@ async fn assert_served(client: &Client, what: &str) {
     client.put_text("honest", what).await.unwrap();
     assert_eq!(client.get_text("honest").await.unwrap().as_deref(), Some(what));
     let took = begun.elapsed();
-    assert!(took < PATIENT, "{what}: an honest client waited {took:?}");
+    assert!(took < LATENCY_MAX, "{what}: an honest client waited {took:?}");
 }
 
 /// Encodes an HTTP/2 frame.
@@ -122,7 +122,7 @@ async fn hundreds_of_incomplete_requests_block_no_other_client() {
 async fn the_peer_port_closes_an_unauthenticated_connection() {
     let cluster = Cluster::of(1);
     let address = cluster.node(1).peer_address();
-    let stranger = tokio::task::spawn_blocking(move || {
+    let reader = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream.write_all(&[PREFACE, SETTINGS].concat()).unwrap();
@@ -130,7 +130,7 @@ async fn the_peer_port_closes_an_unauthenticated_connection() {
         stream.read_to_end(&mut Vec::new())
     });
     let stays = |error: &std::io::Error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut);
-    assert!(!stranger.await.unwrap().as_ref().is_err_and(stays), "the connection is still open");
+    assert!(!reader.await.unwrap().as_ref().is_err_and(stays), "the connection is still open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,7 +4,7 @@ use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _};
 use std::time::{Duration, Instant};
 
 /// Asserts that every node sees all `count` members alive and linked, and reads the writes of every other node.
-async fn assert_whole(cluster: &mut Cluster, count: u64) {
+async fn assert_healthy(cluster: &mut Cluster, count: u64) {
     let nodes: Vec<u64> = (1..=count).collect();
     for &id in &nodes {
         cluster
@@ -32,7 +32,7 @@ async fn cluster_name(node: &Node) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_started_at_once_form_one_cluster() {
     let mut cluster = Cluster::of(3);
-    assert_whole(&mut cluster, 3).await;
+    assert_healthy(&mut cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,13 +45,13 @@ async fn nodes_started_before_the_founder_wait_for_it_and_join_by_any_seed() {
     assert!(cluster.nodes().all(|node| node.running() && !node.is_ready()), "no node is ready before the bootstrap");
     cluster.add(1, &NodeSetup::founder(3)).start();
     cluster.wait_ready();
-    assert_whole(&mut cluster, 3).await;
+    assert_healthy(&mut cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_alone_is_a_cluster() {
     let mut cluster = Cluster::of(1);
-    assert_whole(&mut cluster, 1).await;
+    assert_healthy(&mut cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,14 +76,14 @@ async fn rolling_and_full_restarts_keep_the_cluster_identity_and_the_data() {
 
     assert_eq!(cluster_name(cluster.node(3)).await, name);
     assert_eq!(cluster.node(3).client().get_text("kept").await.unwrap().as_deref(), Some("through restarts"));
-    assert_whole(&mut cluster, 3).await;
+    assert_healthy(&mut cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_in_use_is_refused() {
     let mut cluster = Cluster::of(1);
     // Another process with node 1's directory and id, on ports of its own.
-    let mut twin = cluster.stranger(1, "twin", &NodeSetup::founder(1));
+    let mut twin = cluster.unlisted_node(1, "twin", &NodeSetup::founder(1));
     let directory = cluster.node(1).data_dir().to_string_lossy().into_owned();
     twin.set_arguments(&["--data-dir", &directory]);
     let log = twin.start_refused();
@@ -91,13 +91,13 @@ async fn a_directory_in_use_is_refused() {
         log.contains(&directory) && log.contains("in use"),
         "the message names the directory and the reason:\n{log}"
     );
-    assert_whole(&mut cluster, 1).await;
+    assert_healthy(&mut cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_id_that_another_data_directory_has_is_refused() {
     let mut cluster = Cluster::of(3);
-    let mut impostor = cluster.stranger(2, "impostor", &NodeSetup::joiner(&[1]));
+    let mut impostor = cluster.unlisted_node(2, "impostor", &NodeSetup::joiner(&[1]));
     let log = impostor.start_refused();
     assert!(log.contains("another data directory"), "the message says why:\n{log}");
 
@@ -107,22 +107,22 @@ async fn a_node_id_that_another_data_directory_has_is_refused() {
     assert!(log.contains("another data directory"), "the message says why:\n{log}");
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
-    assert_whole(&mut cluster, 3).await;
+    assert_healthy(&mut cluster, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_of_another_cluster_is_refused() {
     let mut cluster = Cluster::of(1);
     // Node 4 bootstraps its own cluster with the same key, and then tries to join the first cluster.
-    let mut stranger = cluster.stranger(4, "stranger", &NodeSetup::founder(1));
-    stranger.start();
-    stranger.wait_ready();
-    assert!(stranger.terminate().success());
-    let mut mover = cluster.stranger(4, "mover", &NodeSetup::joiner(&[1]));
-    stranger.take_data_dir(&mover.data_dir());
+    let mut outsider = cluster.unlisted_node(4, "stranger", &NodeSetup::founder(1));
+    outsider.start();
+    outsider.wait_ready();
+    assert!(outsider.terminate().success());
+    let mut mover = cluster.unlisted_node(4, "mover", &NodeSetup::joiner(&[1]));
+    outsider.take_data_dir(&mover.data_dir());
     let log = mover.start_refused();
     assert!(log.contains("belongs to cluster"), "the message says why:\n{log}");
-    assert_whole(&mut cluster, 1).await;
+    assert_healthy(&mut cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,7 +135,7 @@ async fn a_directory_of_another_node_is_refused() {
     cluster.node_mut(1).set_arguments(&[]);
     cluster.node_mut(1).start();
     cluster.wait_ready();
-    assert_whole(&mut cluster, 1).await;
+    assert_healthy(&mut cluster, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,7 +144,7 @@ async fn a_member_that_joins_later_owns_nothing_and_status_says_so() {
     cluster.node(1).client().put_text("early", "value").await.unwrap();
     cluster.add(4, &NodeSetup::joiner(&[2])).start();
     cluster.wait_ready();
-    assert_whole(&mut cluster, 4).await;
+    assert_healthy(&mut cluster, 4).await;
 
     let members = cluster.node(1).client().members().await.unwrap();
     let owned: Vec<u32> = members.iter().map(|member| member.partitions).collect();
@@ -189,5 +189,5 @@ async fn a_bootstrap_node_that_waits_for_members_rejects_requests_at_once() {
         cluster.add(id, &NodeSetup::joiner(&[1])).start();
     }
     cluster.wait_ready();
-    assert_whole(&mut cluster, 3).await;
+    assert_healthy(&mut cluster, 3).await;
 }

@@ -3,7 +3,7 @@
 //!
 //! A node id is tied to its data directory, so a new node replaces the lost one (`mks node replace`).
 
-use crate::figures::{Noticed, clients, json, keys, noticed, setup};
+use crate::measure::{Latencies, clients, json, keys, measure_latencies, setup};
 use bytes::Bytes;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::record::Record;
@@ -23,7 +23,7 @@ const BATCH: usize = 256;
 /// The capacity of the queue between the reading and the writing engine, in batches.
 const BATCHES_AHEAD: usize = 4;
 /// Time limit of one replacement.
-const PATIENCE: Duration = Duration::from_secs(3_600);
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 /// The throughput of the engine alone, in records per second.
 struct Engines {
@@ -81,12 +81,12 @@ pub(crate) fn pages(store: &dyn Store, mut take: impl FnMut(Batch)) {
 
 /// A record as a node stores it, with an incompressible value.
 fn record(number: u64) -> Change {
-    let mut dice = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
+    let mut rng = number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
     let byte = |_| {
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        dice as u8
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        rng as u8
     };
     let value: Bytes = (0..VALUE_BYTES).map(byte).collect();
     let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: number };
@@ -119,7 +119,7 @@ async fn replace(cluster: &Cluster, old: u64, new: u64) -> tokio::task::JoinHand
     json(&address, &["node", "replace", &old.to_string(), "--by", &new.to_string()]).await;
     tokio::spawn(async move {
         while json(&address, &["moves"]).await["over"] != true {
-            assert!(begun.elapsed() < PATIENCE, "the replacement timed out");
+            assert!(begun.elapsed() < WAIT_MAX, "the replacement timed out");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         begun.elapsed()
@@ -169,11 +169,11 @@ async fn how_fast_a_lost_replica_is_whole_again_and_what_clients_notice() {
     let took = replace(&cluster, 3, 4).await.await.expect("the replacement ends");
     healed(&cluster, 4, took, &engines, 0).await;
 
-    let before = noticed(&cluster, half).await;
+    let before = measure_latencies(&cluster, half).await;
     lose(&mut cluster, 4, 5).await;
-    let lost = noticed(&cluster, half).await;
+    let lost = measure_latencies(&cluster, half).await;
     let healing = replace(&cluster, 4, 5).await;
-    let mut meanwhile = Noticed::default();
+    let mut meanwhile = Latencies::default();
     while !healing.is_finished() {
         meanwhile.add(&clients(&cluster, Some(half), &[]).await);
     }

@@ -7,7 +7,7 @@ use mks_logic::index::digest::{Age, DigestTable, Range, recompute};
 use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::{Read, Store, Table};
 use mks_store::{Engine, Options};
-use mks_tests_cluster::{Cluster, Contest, Node, NodeSetup};
+use mks_tests_cluster::{Cluster, LwwWorkload, Node, NodeSetup};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) fn records(node: &Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 /// Asserts that the digests on the disk of a killed node match its records. Returns the number of records.
-pub(crate) fn assert_sums_are_true(node: &Node, engine: Engine) -> usize {
+pub(crate) fn assert_digests_match(node: &Node, engine: Engine) -> usize {
     let store = store_of(node, engine);
     let before = rows(&*store, Table::Digests);
     let kept = DigestTable::open(&*store, [COPIES]).expect("the store reads");
@@ -55,13 +55,13 @@ pub(crate) fn assert_sums_are_true(node: &Node, engine: Engine) -> usize {
     let records = rows(&*store, Table::Records).len();
     assert!(records == 0 || !before.is_empty(), "node {} has {records} records and no digests", node.id());
 
-    let true_ones = recompute(&*store, BTreeMap::from([COPIES])).expect("the store reads");
+    let recomputed = recompute(&*store, BTreeMap::from([COPIES])).expect("the store reads");
     let partitions = |table: &DigestTable| table.partitions().collect::<Vec<_>>();
-    for (partition, _) in partitions(&kept).into_iter().chain(partitions(&true_ones)) {
+    for (partition, _) in partitions(&kept).into_iter().chain(partitions(&recomputed)) {
         let mut compared = 0;
         for (epoch, age) in (0..EPOCHS_MAX).flat_map(|epoch| Age::ALL.map(|age| (Epoch(epoch), age))) {
             let range = Range { partition, copies_min: 1, epoch, age, purged: Epoch(0), closed: Epoch(0) };
-            let (found, expected) = (kept.sums(range), true_ones.sums(range));
+            let (found, expected) = (kept.bucket_digests(range), recomputed.bucket_digests(range));
             // `None`: the table already has a later epoch. The two tables may have folded different older epochs.
             if let (Some(found), Some(expected)) = (found, expected) {
                 assert!(found == expected, "node {}: {range:?} does not match the records", node.id());
@@ -89,29 +89,29 @@ async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
         cluster.add(id, &first.with(often)).start();
     }
     cluster.wait_ready();
-    let contest = Contest::start(&clients(&cluster), 3, KEYS);
-    let mut dice = u64::from(std::process::id()) << 20 | 1;
+    let workload = LwwWorkload::start(&clients(&cluster), 3, KEYS);
+    let mut rng = u64::from(std::process::id()) << 20 | 1;
     let (begun, mut records) = (Instant::now(), 0);
     for round in 0..rounds() {
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        let (id, wait) = (1 + dice % 3, 20 + (dice >> 32) % 400);
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        let (id, wait) = (1 + rng % 3, 20 + (rng >> 32) % 400);
         tokio::time::sleep(Duration::from_millis(wait)).await;
         cluster.node_mut(id).kill();
-        records = assert_sums_are_true(cluster.node(id), Engine::Fjall).max(records);
+        records = assert_digests_match(cluster.node(id), Engine::Fjall).max(records);
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
         println!("round {round}: node {id} after {wait} ms, {records} records at most so far");
     }
     let took = begun.elapsed();
-    let history = contest.stop().await;
+    let history = workload.stop().await;
     println!("{} rounds in {took:?}, {} writes acknowledged", rounds(), history.acknowledged());
     assert!(records > 20 && history.acknowledged() > 100, "{records} records, {} writes", history.acknowledged());
 
-    history.assert_settled(&cluster, &clients(&cluster)).await;
+    history.assert_converged(&cluster, &clients(&cluster)).await;
     cluster.nodes().for_each(Node::kill);
     for node in cluster.nodes() {
-        assert_sums_are_true(node, Engine::Fjall);
+        assert_digests_match(node, Engine::Fjall);
     }
 }

@@ -39,8 +39,8 @@ async fn an_old_copy_of_a_data_directory_is_refused_and_affects_no_other_node() 
     cluster.nodes().take(2).for_each(Node::wait_ready);
     for start in 1..=4 {
         let log = cluster.node_mut(3).start_refused();
-        let is_told = log.contains("old copy") && log.contains("replace n3");
-        assert!(is_told, "start {start}: the log has the cause and the remedy:\n{log}");
+        let has_advice = log.contains("old copy") && log.contains("replace n3");
+        assert!(has_advice, "start {start}: the log has the cause and the remedy:\n{log}");
     }
 
     for id in [1, 2] {
@@ -62,8 +62,8 @@ async fn operators_can_list_members_and_events_and_plan_a_change() {
     cluster.wait_ready();
     let addresses = cluster.node(1).client_address().to_string();
     let members = mks_json(&addresses, &["node", "list"]);
-    let standings: Vec<_> = members.as_array().unwrap().iter().map(|m| m["standing"].as_str().unwrap()).collect();
-    assert_eq!(standings, ["up", "up", "up", "joining"]);
+    let states: Vec<_> = members.as_array().unwrap().iter().map(|m| m["standing"].as_str().unwrap()).collect();
+    assert_eq!(states, ["up", "up", "up", "joining"]);
     let warnings = mks_json(&addresses, &["status"])["warnings"].to_string();
     assert!(warnings.contains("n4 owns nothing"), "{warnings}");
 

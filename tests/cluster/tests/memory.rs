@@ -1,6 +1,6 @@
 //! The memory limit (`node.memory_bytes_max`) and the metadata cache, in real processes.
 
-use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_patiently};
+use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_slow};
 
 const LIMIT: u64 = 320 << 20;
 
@@ -22,7 +22,7 @@ fn a_node_with_more_data_than_its_limit_stays_within_it() {
     node.wait_ready();
     let address = node.client_address().to_string();
     let load = "--json bench --keys 25000 --value-size 16000 --durability os --fill --reads 0.8 --duration 8s";
-    let output = mks_patiently(&Vec::from_iter(["--addr", &address].into_iter().chain(load.split(' '))));
+    let output = mks_slow(&Vec::from_iter(["--addr", &address].into_iter().chain(load.split(' '))));
     assert_eq!(output.status, 0, "{output:?}");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(report["absent"].as_u64().unwrap() * 10 < report["get"]["count"].as_u64().unwrap(), "{report}");

@@ -2,7 +2,7 @@
 //! back. Each node runs in its own network namespace, and packet filter rules cut the links.
 
 use mks_client::Client;
-use mks_tests_cluster::{Carts, Cluster, Contest, History, TextClient as _, definition, skipped};
+use mks_tests_cluster::{CausalWorkload, Cluster, History, LwwWorkload, TextClient as _, definition, skipped};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ const WORKERS: usize = 2;
 /// A causal keyspace.
 const CARTS: &str = "carts";
 /// Within this time, the nodes detect an unreachable node and route requests around it.
-const NOTICED: Duration = Duration::from_secs(2);
+const DETECTION_TIME: Duration = Duration::from_secs(2);
 
 /// Starts three nodes in network namespaces. If there are none, reports `test` as skipped and returns `None`.
 fn three_hosts(test: &str) -> Option<Cluster> {
@@ -48,8 +48,8 @@ async fn isolated(cluster: &mut Cluster) -> Range<Instant> {
 }
 
 /// Asserts that all owners converge to a state that the history allows, and that every node is ready.
-async fn assert_whole(cluster: &mut Cluster, history: &History) {
-    history.assert_settled(cluster, &clients(cluster)).await;
+async fn assert_recovered(cluster: &mut Cluster, history: &History) {
+    history.assert_converged(cluster, &clients(cluster)).await;
     for node in cluster.nodes() {
         assert!(node.running() && node.is_ready(), "node {} serves", node.id());
     }
@@ -60,13 +60,13 @@ async fn isolating_a_node_under_load_loses_and_resurrects_no_value() {
     let Some(mut cluster) = three_hosts("isolating_a_node_under_load_loses_and_resurrects_no_value") else {
         return;
     };
-    let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
+    let workload = LwwWorkload::start(&clients(&cluster), WORKERS, KEYS);
     let Range { start: cut, end: healed } = isolated(&mut cluster).await;
-    let history = contest.stop().await;
+    let history = workload.stop().await;
 
     // The two connected nodes keep serving. The isolated node acknowledges nothing.
     let late = |at: usize| {
-        let span = cut + NOTICED..healed - Duration::from_secs(1);
+        let span = cut + DETECTION_TIME..healed - Duration::from_secs(1);
         history
             .failures
             .iter()
@@ -80,9 +80,9 @@ async fn isolating_a_node_under_load_loses_and_resurrects_no_value() {
         late(1)
     );
     assert!(!late(2).is_empty(), "an isolated node has no quorum");
-    let acknowledged = history.acknowledged_between(cut + NOTICED, healed);
+    let acknowledged = history.acknowledged_between(cut + DETECTION_TIME, healed);
     assert!(acknowledged > 100, "too few writes during the partition: {acknowledged}");
-    assert_whole(&mut cluster, &history).await;
+    assert_recovered(&mut cluster, &history).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,17 +95,17 @@ async fn isolating_a_node_under_load_loses_and_resurrects_no_sibling() {
     for client in &clients {
         cluster.eventually("the keyspace is known", async |_| client.get_text_in(CARTS, "no cart").await.is_ok()).await;
     }
-    let carts = Carts::start(&clients, CARTS, WORKERS, KEYS);
+    let workload = CausalWorkload::start(&clients, CARTS, WORKERS, KEYS);
     let Range { start: cut, end: healed } = isolated(&mut cluster).await;
-    let history = carts.stop().await;
+    let history = workload.stop().await;
 
-    let acknowledged = history.acknowledged_between(cut + NOTICED, healed);
+    let acknowledged = history.acknowledged_between(cut + DETECTION_TIME, healed);
     assert!(acknowledged > 100, "too few writes during the partition: {acknowledged}");
-    let lonely = |(begun, client, _): &&(Instant, usize, String)| *client == 2 && (cut..healed).contains(begun);
-    assert!(history.failures.iter().any(|failure| lonely(&failure)), "an isolated node has no quorum");
-    let siblings = history.stories.values().flat_map(|story| &story.reads).filter(|read| read.shown.len() > 1);
+    let is_isolated = |(begun, client, _): &&(Instant, usize, String)| *client == 2 && (cut..healed).contains(begun);
+    assert!(history.failures.iter().any(|failure| is_isolated(&failure)), "an isolated node has no quorum");
+    let siblings = history.by_key.values().flat_map(|story| &story.reads).filter(|read| read.shown.len() > 1);
     assert!(siblings.count() > 20, "too few reads returned siblings");
-    history.assert_settled(&cluster, &clients, CARTS).await;
+    history.assert_converged(&cluster, &clients, CARTS).await;
     assert!(cluster.nodes().all(|node| node.running() && node.is_ready()), "all nodes serve");
 }
 
@@ -114,7 +114,7 @@ async fn changing_asymmetric_partitions_lose_and_resurrect_no_value() {
     let Some(mut cluster) = three_hosts("changing_asymmetric_partitions_lose_and_resurrect_no_value") else {
         return;
     };
-    let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
+    let workload = LwwWorkload::start(&clients(&cluster), WORKERS, KEYS);
     seconds(1).await;
     let begun = Instant::now();
     // Node 3 can only send; node 2 can only receive; each link of a ring works one way; nodes 1 and 2 are cut apart.
@@ -125,10 +125,10 @@ async fn changing_asymmetric_partitions_lose_and_resurrect_no_value() {
         cluster.hosts().heal();
         seconds(1).await;
     }
-    let history = contest.stop().await;
+    let history = workload.stop().await;
     let acknowledged = history.acknowledged_between(begun, Instant::now());
     assert!(acknowledged > 100, "too few writes: {acknowledged}");
-    assert_whole(&mut cluster, &history).await;
+    assert_recovered(&mut cluster, &history).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,18 +136,18 @@ async fn with_all_links_cut_requests_meet_their_deadline_and_later_succeed() {
     let Some(mut cluster) = three_hosts("with_all_links_cut_requests_meet_their_deadline_and_later_succeed") else {
         return;
     };
-    let contest = Contest::start(&clients(&cluster), WORKERS, KEYS);
+    let workload = LwwWorkload::start(&clients(&cluster), WORKERS, KEYS);
     seconds(1).await;
     (1..=3).for_each(|host| cluster.hosts().isolate(host));
     seconds(5).await;
     cluster.hosts().heal();
     let healed = Instant::now();
     seconds(4).await;
-    let history = contest.stop().await;
-    let writes = history.stories.values().flat_map(|story| &story.writes);
+    let history = workload.stop().await;
+    let writes = history.by_key.values().flat_map(|story| &story.writes);
     let longest = writes.map(|write| write.ended - write.begun).max().unwrap();
     assert!(longest < Duration::from_secs(3), "a deadline of one second took {longest:?}");
     let after = history.acknowledged_between(healed, Instant::now());
     assert!(after > 20, "only {after} writes were acknowledged after the healing");
-    assert_whole(&mut cluster, &history).await;
+    assert_recovered(&mut cluster, &history).await;
 }

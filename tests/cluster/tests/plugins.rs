@@ -1,6 +1,6 @@
 //! The workflow of a plugin author who has only the binary: from an empty folder to a checked component.
 
-use mks_tests_cluster::{Output, mks, mks_patiently, skipped};
+use mks_tests_cluster::{Output, mks, mks_slow, skipped};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,7 @@ pub(crate) fn json(output: &Output) -> Value {
 
 /// Builds the plugin in a folder. Returns `Err` if this machine lacks the tools.
 pub(crate) fn build(folder: &str) -> Result<Value, String> {
-    let built = mks_patiently(&["plugin", "build", folder, "--json"]);
+    let built = mks_slow(&["plugin", "build", folder, "--json"]);
     let lacks = ["missing here: ", "failed to download", "can't run", "npm install", "network"];
     if built.status != 0 && lacks.iter().any(|words| built.stderr.contains(words)) {
         return Err(built.stderr.trim().lines().last().unwrap_or("no error output").to_owned());
@@ -62,7 +62,7 @@ pub(crate) fn build_as(
 pub(crate) fn checked_with(folder: &Path, file: &str, source: &str) -> String {
     std::fs::write(folder.join(file), source).unwrap();
     let component = folder.join("failing.wasm").to_string_lossy().into_owned();
-    let built = mks_patiently(&["plugin", "build", &folder.to_string_lossy(), "--output", &component]);
+    let built = mks_slow(&["plugin", "build", &folder.to_string_lossy(), "--output", &component]);
     assert_eq!(built.status, 0, "{built:?}");
     let checked = mks(&["plugin", "check", &component, "--cases", "5", "--json"]);
     assert!(checked.status == 1 && checked.stderr.contains("the plugin prints: here\n"), "{checked:?}");
@@ -122,16 +122,16 @@ fn invalid_plugin_commands_are_refused_with_advice() {
         (&["plugin", "new", "big", "--lang", "c", "--world", "datatype"], 2, "--world resolver only"),
         (&["plugin", "build", &path("")], 1, "mks plugin new"),
     ];
-    for (arguments, status, said) in refusals {
+    for (arguments, status, expected) in refusals {
         let refused = mks(arguments);
         assert_eq!(refused.status, status, "{refused:?}");
-        assert!(refused.stderr.contains(said), "{refused:?}");
+        assert!(refused.stderr.contains(expected), "{refused:?}");
     }
 }
 
 #[test]
 fn plugin_compare_shows_the_smallest_conflict_with_different_results() {
-    let built = crate::plugins_life::built();
+    let built = crate::plugin_lifecycle::built();
     let [biggest, smallest] = match &built {
         Ok(built) => [&built.biggest, &built.smallest].map(|file| file.to_string_lossy()),
         Err(reason) => return skipped("plugin_compare_shows_the_smallest_conflict_with_different_results", reason),

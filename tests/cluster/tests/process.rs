@@ -22,7 +22,7 @@ fn one_node() -> Cluster {
 }
 
 /// Asserts that a node with this stderr starts, keeps serving after harmless signals, and stops cleanly.
-async fn lives(stderr: Stdio) {
+async fn assert_survives(stderr: Stdio) {
     let mut cluster = one_node();
     cluster.node_mut(1).start_logging_to(stderr);
     cluster.wait_ready();
@@ -38,18 +38,18 @@ async fn lives(stderr: Stdio) {
 async fn a_node_survives_a_closed_log_pipe() {
     let (reader, writer) = pipe().unwrap();
     drop(reader);
-    lives(writer.into()).await;
+    assert_survives(writer.into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_survives_a_full_log_pipe() {
     let (_reader, stderr) = full_pipe();
-    lives(stderr).await;
+    assert_survives(stderr).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_survives_a_full_log_disk() {
-    lives(File::options().write(true).open("/dev/full").unwrap().into()).await;
+    assert_survives(File::options().write(true).open("/dev/full").unwrap().into()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

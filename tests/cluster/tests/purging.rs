@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use mks_client::{Client, get_request, key};
-use mks_logic::index::tombstones::{MARKS_SPAN, read_note_key};
+use mks_logic::index::tombstones::{MARKS_SPAN, read_entry_key};
 use mks_logic::port::Table;
 use mks_proto::v1::batch_result::Result as Outcome;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, GetRequest, ReadOptions, WriteOptions};
 use mks_store::Options;
-use mks_tests_cluster::{Cluster, Node, PATIENCE, copy_directory, metric, mks, text};
+use mks_tests_cluster::{Cluster, Node, WAIT_MAX, copy_directory, metric, mks, text};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
@@ -41,7 +41,7 @@ async fn write(client: &Client, keys: usize, value: Option<&str>, w: u32) {
 }
 
 /// The tombstone GC section of `mks --json status`.
-fn seals(node: &Node) -> serde_json::Value {
+fn gc_status(node: &Node) -> serde_json::Value {
     let output = mks(&["--addr", &node.client_address().to_string(), "--json", "status"]);
     assert_eq!(output.status, 0, "{output:?}");
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
@@ -60,7 +60,7 @@ fn epoch(node: &Node) -> u64 {
     epochs["epoch"].as_u64().expect("a number")
 }
 
-fn sealed(node: &Node) -> f64 {
+fn watermark(node: &Node) -> f64 {
     metric(&node.metrics(), "mks_sealed_epoch", &[])
 }
 
@@ -80,7 +80,7 @@ fn left(node: &mut Node) -> (usize, usize) {
     });
     scanned.expect("the scan succeeds");
     let scanned = store.scan(Table::Digests, MARKS_SPAN.1, None, &mut |key, _| {
-        notes += usize::from(read_note_key(key).is_some());
+        notes += usize::from(read_entry_key(key).is_some());
         ControlFlow::Continue(())
     });
     scanned.expect("the scan succeeds");
@@ -92,7 +92,7 @@ async fn wait_purged(cluster: &Cluster, deleted_in: u64) {
         .eventually("every node has advanced its watermarks and purged", async |cluster| {
             [1, 2, 3].iter().all(|id| {
                 let node = cluster.node(*id);
-                sealed(node) >= deleted_in as f64 && metric(&node.metrics(), "mks_purging_partitions", &[]) == 0.0
+                watermark(node) >= deleted_in as f64 && metric(&node.metrics(), "mks_purging_partitions", &[]) == 0.0
             })
         })
         .await;
@@ -129,12 +129,12 @@ async fn a_down_node_blocks_tombstone_gc_visibly_and_resurrects_nothing() {
     }
     cluster
         .eventually("the status names the node that blocks tombstone GC", async |cluster| {
-            let waits = seals(cluster.node(1))["waits"].to_string();
+            let waits = gc_status(cluster.node(1))["waits"].to_string();
             waits.contains("n3 (does not answer gossip") && waits.contains("node leave 3 --dead")
         })
         .await;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert!(sealed(cluster.node(1)) < deleted_in as f64 && purged(cluster.node(1)) == 0.0);
+    assert!(watermark(cluster.node(1)) < deleted_in as f64 && purged(cluster.node(1)) == 0.0);
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
     // A restarted node can report as drained only the epoch in which it started, and later epochs.
@@ -201,12 +201,12 @@ async fn a_million_deleted_keys_leave_the_disks() {
     let begin = Instant::now();
     let is_over = |cluster: &Cluster| {
         let over = |node: &Node| {
-            sealed(node) >= deleted_in as f64 && metric(&node.metrics(), "mks_purging_partitions", &[]) == 0.0
+            watermark(node) >= deleted_in as f64 && metric(&node.metrics(), "mks_purging_partitions", &[]) == 0.0
         };
         (1..=3).all(|id| over(cluster.node(id)))
     };
     while !is_over(&cluster) {
-        assert!(begin.elapsed() < PATIENCE * 20, "{:?}", seals(cluster.node(1)));
+        assert!(begin.elapsed() < WAIT_MAX * 20, "{:?}", gc_status(cluster.node(1)));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let over = begin.elapsed();

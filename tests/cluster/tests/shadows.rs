@@ -1,6 +1,6 @@
 //! Shadow resolvers run on real conflicts beside the active resolver, and their results have no effect.
 
-use crate::plugins_life::{FRAGILE_BYTES, ask, built, done, install, refusal, settled_by, shown};
+use crate::plugin_lifecycle::{FRAGILE_BYTES, ask, built, done, install, refusal, shown, wait_resolver};
 use mks_client::{key, put_request};
 use mks_tests_cluster::{Cluster, TextClient as _, metric_sum, mks, skipped};
 use serde_json::Value;
@@ -12,7 +12,7 @@ fn shadow(cluster: &Cluster, id: u64, plugin: &str) -> Option<Value> {
     shadows.get(0).cloned()
 }
 
-fn figure(cluster: &Cluster, id: u64, plugin: &str, name: &str) -> u64 {
+fn stat(cluster: &Cluster, id: u64, plugin: &str, name: &str) -> u64 {
     shadow(cluster, id, plugin).map_or(0, |shadow| shadow[name].as_u64().unwrap())
 }
 
@@ -35,16 +35,16 @@ async fn cluster_with(components: &[&std::path::Path]) -> Cluster {
         done(&install(&cluster, 2, component));
     }
     done(&ask(&cluster, 1, &["keyspace", "create", "docs"]));
-    settled_by(&cluster, "docs", "lww").await;
+    wait_resolver(&cluster, "docs", "lww").await;
     cluster
 }
 
 /// Asserts that a node reports the keys on which the two resolvers differ, and the version that each keeps, but no
 /// values. The metrics must count the differences too.
-fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
-    let told = shadow(cluster, id, plugin).unwrap();
-    assert!(told["conflicts"].as_u64() > told["differs"].as_u64() && told["failures"] == 0, "{told}");
-    for sample in told["samples"].as_array().unwrap() {
+fn assert_differences(cluster: &Cluster, id: u64, plugin: &str) {
+    let report = shadow(cluster, id, plugin).unwrap();
+    assert!(report["conflicts"].as_u64() > report["differs"].as_u64() && report["failures"] == 0, "{report}");
+    for sample in report["samples"].as_array().unwrap() {
         assert!(sample["key"].as_str().unwrap().starts_with("other-"), "{sample}");
         let kept = |size: u64| {
             let mut versions = sample["versions"].as_array().unwrap().iter();
@@ -53,7 +53,7 @@ fn tells_of_differences(cluster: &Cluster, id: u64, plugin: &str) {
         };
         assert_eq!((kept(12), kept(5)), ((true.into(), false.into()), (false.into(), true.into())), "{sample}");
     }
-    assert!(!told.to_string().contains("a long value"), "the report must not contain values: {told}");
+    assert!(!report.to_string().contains("a long value"), "the report must not contain values: {report}");
     let metrics = cluster.node(id).metrics();
     let labels = ["keyspace=\"docs\"", "plugin=\"biggest@0.2.0\""];
     assert!(metric_sum(&metrics, "mks_shadow_differs_total", &labels) > 0.0, "{metrics}");
@@ -75,8 +75,8 @@ async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated()
         "UNKNOWN_KEYSPACE"
     );
     done(&ask(&cluster, 1, &["keyspace", "create", "carts", "--resolver", "cart-merge"]));
-    let (reason, said) = refusal(&ask(&cluster, 1, &["plugin", "shadow", smallest, "--keyspace", "carts"]));
-    assert!(reason == "INVALID" && said.contains("keep all siblings"), "{reason}: {said}");
+    let (reason, message) = refusal(&ask(&cluster, 1, &["plugin", "shadow", smallest, "--keyspace", "carts"]));
+    assert!(reason == "INVALID" && message.contains("keep all siblings"), "{reason}: {message}");
 
     let on = done(&ask(&cluster, 3, &["plugin", "shadow", smallest, "--keyspace", "docs"]));
     assert_eq!((&on["shadows"][0]["keyspace"], &on["shadows"][0]["beside"]), (&"docs".into(), &"lww".into()));
@@ -90,11 +90,11 @@ async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated()
                 put(cluster, id, name, values[1]).await;
                 holds(cluster, name, values[1]).await;
             }
-            figure(cluster, id, smallest, "differs") > 0
+            stat(cluster, id, smallest, "differs") > 0
         };
         cluster.eventually(&format!("node {id} reports a difference"), differs).await;
     }
-    (1..=3).for_each(|id| tells_of_differences(&cluster, id, smallest));
+    (1..=3).for_each(|id| assert_differences(&cluster, id, smallest));
     let address = cluster.node(1).client_address().to_string();
     let text = mks(&["--addr", &address, "plugin", "show", smallest]).text();
     assert!(text.contains("docs, next to lww") && text.contains("kept by biggest@0.2.0"), "{text}");
@@ -107,7 +107,7 @@ async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated()
     assert_eq!(off["shadows"], Value::Array(Vec::new()));
     done(&ask(&cluster, 2, &["plugin", "shadow", smallest, "--keyspace", "docs"]));
     done(&ask(&cluster, 2, &["keyspace", "alter", "docs", "--resolver", smallest]));
-    settled_by(&cluster, "docs", smallest).await;
+    wait_resolver(&cluster, "docs", smallest).await;
     for id in 1..=3 {
         let gone = async |cluster: &Cluster| {
             let metrics = cluster.node(id).metrics();
@@ -118,9 +118,9 @@ async fn a_shadow_resolver_is_compared_and_has_no_effect_until_it_is_activated()
     put(&cluster, 1, "late", "short").await;
     put(&cluster, 2, "late", "a long value").await;
     holds(&cluster, "late", "short").await;
-    let told = done(&ask(&cluster, 1, &["epoch"])).to_string();
+    let report = done(&ask(&cluster, 1, &["epoch"])).to_string();
     for what in ["biggest@0.2.0 shadows keyspace", "no longer shadows"] {
-        assert!(told.contains(what), "{what}: {told}");
+        assert!(report.contains(what), "{what}: {report}");
     }
 }
 
@@ -142,14 +142,14 @@ async fn a_shadow_that_traps_or_hangs_has_no_effect_and_is_not_quarantined() {
                 put(cluster, id, "large", &large).await;
             }
             holds(cluster, "large", &large).await;
-            (1..=3).all(|id| figure(cluster, id, plugin, "failures") > 6)
+            (1..=3).all(|id| stat(cluster, id, plugin, "failures") > 6)
         };
         cluster.eventually(&format!("{plugin} fails repeatedly"), fails).await;
         for id in 1..=3 {
-            let told = shown(&cluster, id, plugin).unwrap();
-            assert!(told["quarantine"].is_null() && told["here"]["failures"] == 0, "{told}");
-            let shadow = &told["shadows"][0];
-            assert!(shadow["differs"].as_u64() == Some(0) && shadow["failure"].is_string(), "{told}");
+            let report = shown(&cluster, id, plugin).unwrap();
+            assert!(report["quarantine"].is_null() && report["here"]["failures"] == 0, "{report}");
+            let shadow = &report["shadows"][0];
+            assert!(shadow["differs"].as_u64() == Some(0) && shadow["failure"].is_string(), "{report}");
             let metrics = cluster.node(id).metrics();
             assert!(metric_sum(&metrics, "mks_shadow_failures_total", &["keyspace=\"docs\""]) > 6.0, "{metrics}");
             assert_eq!(metric_sum(&metrics, "mks_resolver_failures_total", &[]), 0.0, "node {id}");

@@ -6,17 +6,15 @@ use bytes::Bytes;
 use mks_logic::port::Table;
 use mks_proto::v1::Durability;
 use mks_store::{Engine, Options, open};
-use mks_tests_cluster::{
-    Cluster, Load, Node, NodeSetup, Output, TextClient as _, metric, mks, mks_json, mks_patiently,
-};
+use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, Output, TextClient as _, metric, mks, mks_json, mks_slow};
 use serde_json::Value;
 use std::ops::ControlFlow;
 
 fn storage(node: &Node, command: &str) -> Output {
-    mks_patiently(&["--json", "storage", command, "--config", &node.config_path().to_string_lossy()])
+    mks_slow(&["--json", "storage", command, "--config", &node.config_path().to_string_lossy()])
 }
 
-fn said(output: &Output) -> Value {
+fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
@@ -67,10 +65,10 @@ async fn assert_planted_is_found(cluster: &mut Cluster) {
     plant(cluster.node_mut(1));
     for command in ["verify", "promote"] {
         let differs = storage(cluster.node(1), command);
-        let told = said(&differs);
+        let report = json(&differs);
         assert!(differs.status == 1 && differs.stderr.contains("DIFFER in 1 of"), "{differs:?}");
-        assert_eq!((&told["differing"], &told["promoted"]), (&1.into(), &false.into()));
-        assert_eq!(told["samples"][0]["how"], "another value", "{told}");
+        assert_eq!((&report["differing"], &report["promoted"]), (&1.into(), &false.into()));
+        assert_eq!(report["samples"][0]["how"], "another value", "{report}");
     }
     cluster.node_mut(1).start();
     cluster.wait_ready();
@@ -120,10 +118,10 @@ async fn a_shadow_engine_is_refilled_after_a_crash_verified_and_promoted() {
     assert_shown(cluster.node(1));
     assert!(cluster.node_mut(1).terminate().success());
     let same = storage(cluster.node(1), "verify");
-    let told = said(&same);
-    assert!(same.status == 0 && told["same"] == true, "{same:?}");
-    assert!(told["tables"][0]["entries"].as_u64() >= Some(acknowledged.len() as u64), "{told}");
-    assert_eq!((&told["store"]["engine"], &told["shadow"]["engine"]), (&"fjall".into(), &"rocksdb".into()));
+    let report = json(&same);
+    assert!(same.status == 0 && report["same"] == true, "{same:?}");
+    assert!(report["tables"][0]["entries"].as_u64() >= Some(acknowledged.len() as u64), "{report}");
+    assert_eq!((&report["store"]["engine"], &report["shadow"]["engine"]), (&"fjall".into(), &"rocksdb".into()));
 
     assert_planted_is_found(&mut cluster).await;
     // After a crash, the node rebuilds the shadow.
@@ -133,7 +131,7 @@ async fn a_shadow_engine_is_refilled_after_a_crash_verified_and_promoted() {
     wait_following(&cluster).await;
     assert!(cluster.node_mut(1).terminate().success());
     let promoted = storage(cluster.node(1), "promote");
-    assert!(promoted.status == 0 && said(&promoted)["promoted"] == true, "{promoted:?}");
+    assert!(promoted.status == 0 && json(&promoted)["promoted"] == true, "{promoted:?}");
     cluster.reconfigure(1, &NodeSetup::founder(1).with_adapter("rocksdb"));
     cluster.node_mut(1).start();
     cluster.wait_ready();

@@ -3,7 +3,7 @@
 //! A page's `console` blocks contain commands, which begin with `$ `, and their output, in which `...` is a wildcard. A
 //! command without output must succeed. The test emulates `./dev` with the nodes of the harness.
 
-use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_binary, mks_patiently, run};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_binary, mks_slow, run};
 use std::path::Path;
 
 /// The commands of a page of `docs/`, each with the output that the page shows.
@@ -89,7 +89,7 @@ fn number(word: &str) -> u64 {
 pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
     let present = cluster.nodes().map(Node::running).filter(|runs| *runs).count() as u64;
     let changed: Vec<u64> = (present.min(count) + 1..=present.max(count)).collect();
-    let wish = if count > present { "accept" } else { "leave" };
+    let action = if count > present { "accept" } else { "leave" };
     if count > present {
         for id in &changed {
             cluster.add(*id, &NodeSetup::joiner(&[1])).start();
@@ -103,10 +103,10 @@ pub(crate) async fn scale(cluster: &mut Cluster, count: u64) {
             .await;
     }
     let (address, ids) = (cluster.addresses(), changed.iter().map(ToString::to_string).collect::<Vec<_>>());
-    let mut arguments = vec!["--addr", &address, "node", wish, "--wait"];
+    let mut arguments = vec!["--addr", &address, "node", action, "--wait"];
     arguments.extend(ids.iter().map(String::as_str));
-    let output = mks_patiently(&arguments);
-    assert_eq!(output.status, 0, "{wish} {changed:?}: {output:?}");
+    let output = mks_slow(&arguments);
+    assert_eq!(output.status, 0, "{action} {changed:?}: {output:?}");
     for id in changed.into_iter().filter(|id| *id > count) {
         assert!(cluster.node_mut(id).wait_exit().success(), "node {id} has left");
     }
@@ -143,7 +143,7 @@ pub(crate) fn assert_as_shown(command: &str, shown: &str, status: i32, printed: 
 }
 
 /// Runs and checks all commands of a page of `docs/`.
-async fn read(cluster: &mut Cluster, page: &str) {
+async fn run_page(cluster: &mut Cluster, page: &str) {
     let examples = examples(page);
     assert!(!examples.is_empty(), "{page} has commands");
     let mut before = String::new();
@@ -156,14 +156,14 @@ async fn read(cluster: &mut Cluster, page: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works_as_written() {
-    read(&mut Cluster::of(3), "tutorial.md").await;
+    run_page(&mut Cluster::of(3), "tutorial.md").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
     for page in ["consistency.md", "conflicts.md", "data-types.md"] {
-        read(&mut cluster, page).await;
+        run_page(&mut cluster, page).await;
     }
 }
 

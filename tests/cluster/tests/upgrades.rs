@@ -4,7 +4,7 @@
 //! plugin, and all owners converge.
 
 use crate::kills::records;
-use crate::plugins_life::{ask, built, done, install, settled_by};
+use crate::plugin_lifecycle::{ask, built, done, install, wait_resolver};
 use mks_client::{Channel, Client, Retry, get_request, key, put_request};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
@@ -29,11 +29,11 @@ fn rounds() -> usize {
     std::env::var("MKS_UPGRADE_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("MKS_UPGRADE_ROUNDS is a number"))
 }
 
-fn roll(dice: &mut u64) -> u64 {
-    *dice ^= *dice << 13;
-    *dice ^= *dice >> 7;
-    *dice ^= *dice << 17;
-    *dice
+fn next_random(rng: &mut u64) -> u64 {
+    *rng ^= *rng << 13;
+    *rng ^= *rng >> 7;
+    *rng ^= *rng << 17;
+    *rng
 }
 
 /// The operator's steps, which the test cycles through.
@@ -59,12 +59,12 @@ impl Change {
     }
 
     /// Whether a node's view reflects this change.
-    fn is_known(self, told: &Told) -> bool {
-        let smallest = told.plugins.iter().find(|plugin| name(plugin) == SMALLEST);
+    fn is_known(self, view: &NodeView) -> bool {
+        let smallest = view.plugins.iter().find(|plugin| name(plugin) == SMALLEST);
         match self {
             Self::Install => smallest.is_some_and(|plugin| plugin.armed.is_some()),
-            Self::Activate => told.resolver == SMALLEST,
-            Self::RollBack => told.resolver == BIGGEST,
+            Self::Activate => view.resolver == SMALLEST,
+            Self::RollBack => view.resolver == BIGGEST,
             Self::Remove => smallest.is_none(),
         }
     }
@@ -75,7 +75,7 @@ fn name(plugin: &Plugin) -> String {
 }
 
 /// The resolver and the plugins that one node reports.
-struct Told {
+struct NodeView {
     epoch: u64,
     /// The resolver of the keyspace in `epoch`.
     resolver: String,
@@ -84,14 +84,14 @@ struct Told {
 }
 
 /// Returns `None` while the node is down.
-async fn told(client: &Client) -> Option<Told> {
+async fn node_view(client: &Client) -> Option<NodeView> {
     let list = |mut admin: AdminClient<Channel>| async move { admin.list_plugins(ListPluginsRequest {}).await };
     let plugins = client.admin(Retry::Read, list).await.ok()?.plugins;
     let list = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let keyspaces = client.admin(Retry::Read, list).await.ok()?.keyspaces;
     let is_docs = |keyspace: &mks_proto::v1::KeyspaceDefinition| keyspace.name == "docs";
     let docs = keyspaces.into_iter().find(|known| known.keyspace.as_ref().is_some_and(is_docs))?;
-    Some(Told { epoch: docs.epoch, resolver: docs.keyspace?.resolver?, hash: docs.resolver_hash, plugins })
+    Some(NodeView { epoch: docs.epoch, resolver: docs.keyspace?.resolver?, hash: docs.resolver_hash, plugins })
 }
 
 /// The resolver hash that any node has reported for each epoch.
@@ -103,12 +103,12 @@ impl Rules {
     async fn all_know(&mut self, clients: &[Client], change: Change) -> bool {
         let mut all = true;
         for client in clients {
-            let Some(told) = told(client).await else { return false };
-            let known = self.0.entry(told.epoch).or_insert_with(|| told.hash.clone());
-            assert_eq!(*known, told.hash, "epoch {} has two resolvers", told.epoch);
-            let aside = told.plugins.iter().find(|plugin| plugin.quarantine.is_some());
+            let Some(view) = node_view(client).await else { return false };
+            let known = self.0.entry(view.epoch).or_insert_with(|| view.hash.clone());
+            assert_eq!(*known, view.hash, "epoch {} has two resolvers", view.epoch);
+            let aside = view.plugins.iter().find(|plugin| plugin.quarantine.is_some());
             assert!(aside.is_none(), "a kill must not quarantine a plugin: {aside:?}");
-            all &= change.is_known(&told);
+            all &= change.is_known(&view);
         }
         all
     }
@@ -125,7 +125,7 @@ async fn put_everywhere(cluster: &Cluster, client: &Client, name: &str, value: &
 async fn calls(clients: &[Client]) -> Vec<BTreeMap<String, u64>> {
     let mut all = Vec::new();
     for client in clients {
-        let plugins = told(client).await.expect("all nodes are up").plugins;
+        let plugins = node_view(client).await.expect("all nodes are up").plugins;
         all.push(
             plugins.iter().map(|plugin| (name(plugin), plugin.here.as_ref().map_or(0, |here| here.calls))).collect(),
         );
@@ -157,10 +157,10 @@ async fn assert_one_rule(cluster: &Cluster, clients: &[Client], round: usize, in
 }
 
 /// Writes values of varying sizes, so that every epoch has conflicts. Returns the keys with an acknowledged write.
-async fn write(clients: Vec<Client>, mut dice: u64, stop: Arc<AtomicBool>) -> BTreeSet<String> {
+async fn write(clients: Vec<Client>, mut rng: u64, stop: Arc<AtomicBool>) -> BTreeSet<String> {
     let mut acknowledged = BTreeSet::new();
     while !stop.load(Relaxed) {
-        let number = roll(&mut dice);
+        let number = next_random(&mut rng);
         let name = format!("key-{}", number % KEYS);
         let value = format!("{number:0>size$}", size = 20 + (number >> 32) as usize % 40);
         let client = &clients[(number >> 16) as usize % clients.len()];
@@ -173,27 +173,27 @@ async fn write(clients: Vec<Client>, mut dice: u64, stop: Arc<AtomicBool>) -> BT
 }
 
 /// Kills one node, or sometimes two, and restarts them. Returns their ids.
-async fn kill_some(cluster: &mut Cluster, dice: &mut u64) -> Vec<u64> {
-    tokio::time::sleep(Duration::from_millis(roll(dice) % 700)).await;
-    let (first, count) = (roll(dice) % 3, 1 + u64::from(roll(dice).is_multiple_of(4)));
+async fn kill_some(cluster: &mut Cluster, rng: &mut u64) -> Vec<u64> {
+    tokio::time::sleep(Duration::from_millis(next_random(rng) % 700)).await;
+    let (first, count) = (next_random(rng) % 3, 1 + u64::from(next_random(rng).is_multiple_of(4)));
     let victims: Vec<u64> = (0..count).map(|i| 1 + (first + i) % 3).collect();
     victims.iter().for_each(|&id| cluster.node_mut(id).kill());
-    tokio::time::sleep(Duration::from_millis(roll(dice) % 200)).await;
+    tokio::time::sleep(Duration::from_millis(next_random(rng) % 200)).await;
     victims.iter().for_each(|&id| cluster.node_mut(id).start());
     cluster.wait_ready();
     victims
 }
 
 /// Asserts that all hints are delivered, the owners have converged, and all nodes list the same plugins.
-async fn assert_at_one(cluster: &Cluster, clients: &[Client]) {
-    let owes_nothing = async |_: &Cluster| {
+async fn assert_converged(cluster: &Cluster, clients: &[Client]) {
+    let has_no_hints = async |_: &Cluster| {
         let mut hints = 0;
         for client in clients {
             hints += client.members().await.unwrap().iter().map(|member| member.hints).sum::<u64>();
         }
         hints == 0
     };
-    cluster.eventually("all hints are delivered", owes_nothing).await;
+    cluster.eventually("all hints are delivered", has_no_hints).await;
     let equal = async |cluster: &Cluster| {
         (1..=3).all(|id| {
             let compared = mks_repair(cluster.node(id));
@@ -220,12 +220,12 @@ async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
     let mut cluster = Cluster::of(3);
     done(&install(&cluster, 1, &built.biggest));
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", BIGGEST]));
-    settled_by(&cluster, "docs", BIGGEST).await;
+    wait_resolver(&cluster, "docs", BIGGEST).await;
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let writers = [1, 2].map(|seed| tokio::spawn(write(clients.clone(), seed, Arc::clone(&stop))));
 
-    let mut dice = u64::from(std::process::id()) << 20 | 1;
+    let mut rng = u64::from(std::process::id()) << 20 | 1;
     let (mut rules, addresses) = (Rules::default(), cluster.addresses());
     for (round, change) in (0..rounds()).zip(Change::ALL.into_iter().cycle()) {
         let begun = Instant::now();
@@ -235,7 +235,7 @@ async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
             move || mks_at(&addresses, &command.iter().map(String::as_str).collect::<Vec<_>>()).status == 0
         };
         let first = tokio::task::spawn_blocking(run.clone());
-        let victims = kill_some(&mut cluster, &mut dice).await;
+        let victims = kill_some(&mut cluster, &mut rng).await;
         // If the response was lost, the operator repeats the command.
         let mut answered = first.await.unwrap();
         let everywhere = async |_: &Cluster| {
@@ -255,7 +255,7 @@ async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
     for writer in writers {
         acknowledged.extend(writer.await.unwrap());
     }
-    assert_at_one(&cluster, &clients).await;
+    assert_converged(&cluster, &clients).await;
     for name in &acknowledged {
         assert!(clients[0].get_text_in("docs", name).await.unwrap().is_some(), "{name} was acknowledged");
     }

@@ -1,7 +1,7 @@
 //! Data types that users install: building, applying operations, upgrade and rollback, quarantine and release.
 
+use crate::plugin_lifecycle::{ask, done, install, refusal, shown};
 use crate::plugins::{build_as, folder};
-use crate::plugins_life::{ask, done, install, refusal, shown};
 use mks_tests_cluster::{Cluster, Output, mks, mks_repair, skipped};
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -94,8 +94,8 @@ async fn a_data_type_is_installed_used_upgraded_rolled_back_and_removed() {
         Err(reason) => return skipped("a_data_type_is_installed_used_upgraded_rolled_back_and_removed", &reason),
     };
     let mut cluster = Cluster::of(3);
-    let (reason, said) = refusal(&install(&cluster, 1, &built.lawless));
-    assert!(reason == "LAWLESS" && said.contains("breaks a law"), "{reason}: {said}");
+    let (reason, message) = refusal(&install(&cluster, 1, &built.lawless));
+    assert!(reason == "LAWLESS" && message.contains("breaks a law"), "{reason}: {message}");
     let installed = done(&install(&cluster, 2, &built.words));
     assert!(installed["armed"].is_u64() && installed["role"] == "data type", "{installed}");
     let wrong = refusal(&ask(&cluster, 1, &["keyspace", "create", "notes", "--resolver", "words"]));
@@ -168,9 +168,9 @@ async fn a_trapping_data_type_is_quarantined_and_a_rollback_keeps_its_states() {
             output.status == 1 && refusal(&output).0 == "QUARANTINED"
         };
         cluster.eventually("the node rejects views during the quarantine", quarantined).await;
-        let (reason, said) = refusal(&apply(&cluster, id, "add bread"));
+        let (reason, message) = refusal(&apply(&cluster, id, "add bread"));
         let way_out = "mks plugin alter words@0.3.0 --release";
-        assert!(reason == "QUARANTINED" && said.contains(way_out), "{reason}: {said}");
+        assert!(reason == "QUARANTINED" && message.contains(way_out), "{reason}: {message}");
         let warnings = cluster.node(id).client().status().await.unwrap().warnings.join("\n");
         assert!(warnings.contains("operations and queries fail") && warnings.contains("notes"), "{warnings}");
     }
@@ -202,9 +202,9 @@ async fn an_incompatible_version_is_refused_and_a_shadow_compares_views() {
     typed_by(&cluster, "words@0.1.0").await;
     let alter = || ask(&cluster, 2, &["keyspace", "alter", "notes", "--datatype", "words@0.5.0"]);
     done(&apply(&cluster, 1, "add milk"));
-    let (reason, said) = refusal(&alter());
-    assert_eq!(reason, "UNREADABLE_VALUES", "{said}");
-    assert!(said.contains("key \"k\"") && said.contains("this is not form 2"), "{said}");
+    let (reason, message) = refusal(&alter());
+    assert_eq!(reason, "UNREADABLE_VALUES", "{message}");
+    assert!(message.contains("key \"k\"") && message.contains("this is not form 2"), "{message}");
     viewed(&cluster, "milk");
 
     done(&ask(&cluster, 1, &["plugin", "shadow", "words@0.2.0", "--keyspace", "notes"]));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// Only a hanging watch takes this long. A write that an owner has missed may need a round of anti-entropy.
-const PATIENCE: Duration = Duration::from_secs(150);
+const WAIT_MAX: Duration = Duration::from_secs(150);
 
 async fn live(client: &Client, key: Key, scope: Scope) -> Watch {
     let mut watch = client.watch(WatchRequest { key: Some(key), scope: scope.into(), ..WatchRequest::default() });
@@ -25,7 +25,7 @@ async fn change_until(watch: &mut Watch, wanted: impl Fn(&Change) -> bool) -> Ch
             }
         }
     };
-    timeout(PATIENCE, found).await.expect("the change arrives")
+    timeout(WAIT_MAX, found).await.expect("the change arrives")
 }
 
 /// A watcher's copy of the data: the partition and the value, by sort key.
@@ -67,7 +67,7 @@ async fn a_watch_of_a_keyspace_misses_nothing_while_each_node_is_killed_and_two_
                 writer.put(put_request(note, format!("round {round}"))).await.unwrap();
             }
         }
-        let caught_up = timeout(PATIENCE, follow_until(&mut watch, &mut mirror, &stored)).await;
+        let caught_up = timeout(WAIT_MAX, follow_until(&mut watch, &mut mirror, &stored)).await;
         assert!(caught_up.is_ok(), "round {round}: {mirror:?}");
         if (1..=3).contains(&round) {
             cluster.node_mut(round).start();
@@ -112,7 +112,7 @@ async fn a_watch_shows_siblings_and_counters_as_reads_do_and_ends_with_its_keysp
             }
         }
     };
-    assert_eq!(timeout(PATIENCE, ended).await.unwrap().reason(), "UNKNOWN_KEYSPACE");
+    assert_eq!(timeout(WAIT_MAX, ended).await.unwrap().reason(), "UNKNOWN_KEYSPACE");
 }
 
 /// The output of a command that must succeed.

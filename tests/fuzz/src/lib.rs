@@ -16,7 +16,7 @@ pub mod targets;
 
 pub use lines::{escaped, unescaped};
 pub use mutate::Mutator;
-pub use run::{inputs, short_run, tell_input_on_panic, watched};
+pub use run::{inputs, print_input_on_panic, run_once, short_run};
 
 /// A fuzz target for one parser of untrusted bytes.
 #[derive(Clone, Copy, Debug)]

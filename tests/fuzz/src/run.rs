@@ -12,7 +12,7 @@ thread_local! {
 }
 
 /// Installs a panic hook that prints the current input of [`run_once`] as a corpus line.
-pub fn tell_input_on_panic() {
+pub fn print_input_on_panic() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = panic::take_hook();
@@ -27,7 +27,7 @@ pub fn tell_input_on_panic() {
 }
 
 /// Runs a target on one input, and saves the input for the panic hook.
-pub fn watched(target: &Target, input: &[u8]) {
+pub fn run_once(target: &Target, input: &[u8]) {
     CURRENT.set(Some((target.name, input.to_vec())));
     (target.run)(input);
     CURRENT.set(None);
@@ -50,16 +50,16 @@ pub fn inputs(target: &Target) -> Vec<Vec<u8>> {
 /// # Panics
 /// If the target panics.
 pub fn short_run(target: &Target, rounds_max: u64, time: Duration) -> u64 {
-    tell_input_on_panic();
+    print_input_on_panic();
     let inputs = inputs(target);
     for input in &inputs {
-        watched(target, input);
+        run_once(target, input);
     }
     let mut mutator = Mutator::new(xxh3_64(target.name.as_bytes()));
     let begin = Instant::now();
     let mut rounds = 0;
     while rounds < rounds_max && begin.elapsed() < time {
-        watched(target, &mutator.mutate(&inputs));
+        run_once(target, &mutator.mutate(&inputs));
         rounds += 1;
     }
     rounds

@@ -53,11 +53,11 @@ survive! {
 
 #[test]
 fn every_target_has_a_libfuzzer_binary() {
-    let doors = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("libfuzzer");
-    let manifest = std::fs::read_to_string(doors.join("Cargo.toml")).expect("the manifest is there");
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("libfuzzer");
+    let manifest = std::fs::read_to_string(directory.join("Cargo.toml")).expect("the manifest is there");
     for target in mks_tests_fuzz::TARGETS {
         let name = target.name;
-        assert!(doors.join(format!("fuzz_targets/{name}.rs")).is_file(), "{name} has no fuzz_targets/{name}.rs");
+        assert!(directory.join(format!("fuzz_targets/{name}.rs")).is_file(), "{name} has no fuzz_targets/{name}.rs");
         assert!(manifest.contains(&format!("name = \"{name}\"")), "{name} is no binary of libfuzzer/Cargo.toml");
     }
 }

@@ -17,7 +17,7 @@
 
 use bytes::Bytes;
 use mks_logic::cluster::gossip::{GossipSettings, Membership};
-use mks_logic::cluster::{Addresses, Member, Standing};
+use mks_logic::cluster::{Addresses, Member, MemberState};
 use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::model::time::Now;
 use std::cmp::Reverse;
@@ -33,9 +33,9 @@ const KNOWN_WITHIN: u64 = 15 * SECOND;
 const GROWTH_MAX: f64 = 1.5;
 
 /// A seeded random number generator (SplitMix64), which makes the table reproducible.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -51,7 +51,7 @@ enum Event {
     Arrive { from: NodeId, to: NodeId, data: Bytes },
 }
 
-struct Town {
+struct TestCluster {
     now: u64,
     roster: BTreeMap<NodeId, Member>,
     /// The nodes that have started.
@@ -63,25 +63,25 @@ struct Town {
     /// The time of each node's next tick.
     wakes: BTreeMap<NodeId, u64>,
     loss_percent: u64,
-    dice: Dice,
+    rng: Rng,
     datagrams: u64,
     bytes: u64,
 }
 
 const INCARNATION: Incarnation = Incarnation(1);
 
-impl Town {
+impl TestCluster {
     fn new(count: u64, loss_percent: u64) -> Self {
         let member = |id: u64| Member {
             directory: u128::from(id),
-            opening: u128::from(id),
+            boot_id: u128::from(id),
             incarnation: INCARNATION,
             addresses: Addresses::default(),
             zone: String::new(),
             weight: 100,
-            standing: Standing::Up,
+            state: MemberState::Up,
         };
-        let mut town = Self {
+        let mut cluster = Self {
             now: 0,
             roster: (1..=count).map(|id| (NodeId(id), member(id))).collect(),
             nodes: BTreeMap::new(),
@@ -90,16 +90,16 @@ impl Town {
             scheduled: 0,
             wakes: BTreeMap::new(),
             loss_percent,
-            dice: Dice(count + loss_percent),
+            rng: Rng(count + loss_percent),
             datagrams: 0,
             bytes: 0,
         };
         // Stagger the starts, so that the gossip periods of the nodes are not synchronized.
         for id in (1..=count).map(NodeId) {
-            let at = town.dice.below(SECOND);
-            town.schedule(at, Event::Start(id));
+            let at = cluster.rng.below(SECOND);
+            cluster.schedule(at, Event::Start(id));
         }
-        town
+        cluster
     }
 
     fn schedule(&mut self, at: u64, event: Event) {
@@ -118,7 +118,7 @@ impl Town {
         }
         for (to, data) in out {
             (self.datagrams, self.bytes) = (self.datagrams + 1, self.bytes + data.len() as u64);
-            let (delay, lost) = (500 + self.dice.below(4_500), self.dice.below(100) < self.loss_percent);
+            let (delay, lost) = (500 + self.rng.below(4_500), self.rng.below(100) < self.loss_percent);
             if !lost {
                 self.schedule(self.now + delay, Event::Arrive { from: id, to, data });
             }
@@ -133,7 +133,7 @@ impl Town {
             self.now = self.now.max(at);
             match event {
                 Event::Start(id) => {
-                    let seed = self.dice.below(u64::MAX);
+                    let seed = self.rng.below(u64::MAX);
                     self.nodes.insert(id, Membership::new(id, INCARNATION, seed, &GossipSettings::default()));
                     let roster = self.roster.clone();
                     self.with(id, |node, now, out| node.roster(now, &roster, out));
@@ -173,28 +173,28 @@ struct Row {
 }
 
 fn measure(count: u64, loss_percent: u64) -> Row {
-    let mut town = Town::new(count, loss_percent);
-    town.run_until(WARM_UP);
-    (town.datagrams, town.bytes) = (0, 0);
-    town.run_until(WARM_UP + MEASURED);
+    let mut cluster = TestCluster::new(count, loss_percent);
+    cluster.run_until(WARM_UP);
+    (cluster.datagrams, cluster.bytes) = (0, 0);
+    cluster.run_until(WARM_UP + MEASURED);
     let per_node = |sum: u64| sum as f64 / count as f64 / (MEASURED / SECOND) as f64;
-    let (datagrams, bytes) = (per_node(town.datagrams), per_node(town.bytes));
+    let (datagrams, bytes) = (per_node(cluster.datagrams), per_node(cluster.bytes));
 
-    let died = town.now;
+    let died = cluster.now;
     let dead = NodeId(count / 2);
-    town.dead = Some(dead);
+    cluster.dead = Some(dead);
     let mut first = None;
-    while town.know_dead(dead) < count as usize - 1 {
-        assert!(town.now - died < KNOWN_WITHIN, "{} of {count} know it after 15 s", town.know_dead(dead));
-        town.run_until(town.now + SECOND / 20);
-        if town.know_dead(dead) > 0 {
-            first = first.or(Some(town.now));
+    while cluster.know_dead(dead) < count as usize - 1 {
+        assert!(cluster.now - died < KNOWN_WITHIN, "{} of {count} know it after 15 s", cluster.know_dead(dead));
+        cluster.run_until(cluster.now + SECOND / 20);
+        if cluster.know_dead(dead) > 0 {
+            first = first.or(Some(cluster.now));
         }
     }
-    let last = town.now;
+    let last = cluster.now;
     // Give wrongly suspected nodes time to refute the suspicion.
-    town.run_until(last + 5 * SECOND);
-    assert_eq!(town.mistaken(), 0, "some of {count} live nodes are considered dead");
+    cluster.run_until(last + 5 * SECOND);
+    assert_eq!(cluster.mistaken(), 0, "some of {count} live nodes are considered dead");
     let since = |at: u64| (at - died) as f64 / SECOND as f64;
     Row { datagrams, bytes, first_s: since(first.unwrap_or(last)), last_s: since(last) }
 }

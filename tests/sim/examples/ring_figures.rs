@@ -19,9 +19,9 @@ use std::time::Instant;
 const COPIES: u8 = 3;
 
 /// A seeded random number generator (SplitMix64), which makes the table reproducible.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -34,15 +34,15 @@ impl Dice {
 type Nodes = Vec<(u64, String, u32)>;
 
 fn cluster(nodes: u64, mixed: bool) -> Nodes {
-    let mut dice = Dice(nodes);
-    let zones = 3 + dice.below(6);
+    let mut rng = Rng(nodes);
+    let zones = 3 + rng.below(6);
     let mut one = |id| {
         if !mixed {
             return (id, String::new(), 100);
         }
         // Use at least three zones, so that every partition can have owners in three zones.
-        let zone = if id <= 3 { id } else { dice.below(zones) + 1 };
-        (id, format!("z{zone}"), 50 + dice.below(151) as u32)
+        let zone = if id <= 3 { id } else { rng.below(zones) + 1 };
+        (id, format!("z{zone}"), 50 + rng.below(151) as u32)
     };
     (1..=nodes).map(&mut one).collect()
 }

@@ -1,10 +1,10 @@
 //! Simulates administrators who change users, roles and tokens concurrently. Their entries are reordered on the way to
 //! the epoch log, and reach each node after a random delay.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::plan::{Plan, part};
+use crate::rng::Rng;
 use crate::world::World;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, ApiToken, Credential, Grant, UserChange};
@@ -24,29 +24,29 @@ pub(crate) const IDS: u64 = 2;
 impl Plan {
     /// Adds the administrators to some seeds.
     pub(crate) fn access(mut self) -> Self {
-        if Dice::new(self.seed, part::ACCESS).chance(ACCESS_PERCENT) {
+        if Rng::new(self.seed, part::ACCESS).chance(ACCESS_PERCENT) {
             self.faults = self.faults.with(Fault::Access);
         }
         self
     }
 }
 
-fn draw_change(dice: &mut Dice) -> AccessChange {
-    let (name, role, id) = (dice.pick(&USERS).to_owned(), dice.pick(&ROLES).to_owned(), dice.below(IDS));
-    let grants = [dice.pick(&GRANTS).parse::<Grant>().expect("the grants are well-formed")].into();
+fn draw_change(rng: &mut Rng) -> AccessChange {
+    let (name, role, id) = (rng.pick(&USERS).to_owned(), rng.pick(&ROLES).to_owned(), rng.below(IDS));
+    let grants = [rng.pick(&GRANTS).parse::<Grant>().expect("the grants are well-formed")].into();
     let user = UserChange { name: name.clone(), ..UserChange::default() };
-    match dice.below(21) {
+    match rng.below(21) {
         0..3 => AccessChange::AddUser(user),
         3..6 => AccessChange::AlterUser(UserChange { add_roles: [role].into(), ..user }),
         6 => AccessChange::AlterUser(UserChange { remove_roles: [role].into(), ..user }),
-        7 => AccessChange::AlterUser(UserChange { disabled: Some(dice.chance(40)), ..user }),
+        7 => AccessChange::AlterUser(UserChange { disabled: Some(rng.chance(40)), ..user }),
         8 => AccessChange::AlterUser(UserChange { password: Some(None), ..user }),
         9 => AccessChange::RemoveUser(name),
         10..14 => AccessChange::Grant(role, grants),
         14 => AccessChange::Revoke(role, grants),
         15 => AccessChange::RemoveRole(role),
         16..18 => {
-            let roles = dice.chance(50).then(|| [role].into());
+            let roles = rng.chance(50).then(|| [role].into());
             AccessChange::AddToken(id, ApiToken { user: name, hash: [0; 32], roles, expires_ms: 0 })
         }
         18 => AccessChange::RemoveToken(id),
@@ -58,17 +58,17 @@ fn draw_change(dice: &mut Dice) -> AccessChange {
 impl World {
     /// Proposes some changes. Their authors may lack the right to make them.
     pub(crate) fn administer(&mut self, number: u64) {
-        let mut dice = Dice::new(number, part::ACCESS);
+        let mut rng = Rng::new(number, part::ACCESS);
         for _ in 0..CHANGES {
-            let user = Credential::Certificate { user: dice.pick(&USERS).into(), key: dice.below(IDS).into() };
-            let author = if dice.chance(80) { Credential::Root } else { user };
-            self.propose(Entry::Access { author, change: Box::new(draw_change(&mut dice)) });
+            let user = Credential::Certificate { user: rng.pick(&USERS).into(), key: rng.below(IDS).into() };
+            let author = if rng.chance(80) { Credential::Root } else { user };
+            self.propose(Entry::Access { author, change: Box::new(draw_change(&mut rng)) });
         }
     }
 
     /// Updates the rights that a node enforces from its latest cluster state.
-    pub(crate) fn learn_rights(&mut self, id: NodeId) {
-        let mutation = self.site.plan.mutation;
+    pub(crate) fn update_rights(&mut self, id: NodeId) {
+        let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);
         let before = std::mem::replace(&mut machine.enforced, machine.state.access.clone());
         match mutation {

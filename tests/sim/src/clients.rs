@@ -1,15 +1,15 @@
 //! Simulated clients. Each client sends one request at a time, retries some failures, and records the results in the
 //! history.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
-use crate::history::{Act, History, Saw};
+use crate::history::{Action, History, Observed};
 use crate::lists;
-use crate::machine::{BIRTH_MS, Machine};
+use crate::machine::{Machine, START_MS};
 use crate::mutation::Mutation;
 use crate::plan::{MS, Plan, part};
-use crate::site::{Phase, Site};
-use crate::workloads::{Invented, Kind, Known, Work};
+use crate::rng::Rng;
+use crate::sim_state::{Phase, SimState};
+use crate::workloads::{Generated, Generator, Known, Workload};
 use mks_logic::model::context::{Context, Span};
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::port::Durability;
@@ -26,14 +26,14 @@ const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some
 
 /// A request that waits for its reply.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct PendingRequest {
     /// `None` for a request that the simulator itself sends as a check.
     pub client: Option<usize>,
     pub request: Request,
     /// The node that received the request.
     pub node: NodeId,
     /// The boot id of the process that received the request.
-    pub opening: u128,
+    pub boot_id: u128,
     /// When this attempt was sent, in true time.
     pub sent_us: u64,
     /// When this attempt was sent, on the node's monotonic clock.
@@ -44,13 +44,13 @@ pub struct Asked {
     pub coordinates: bool,
 }
 
-impl Asked {
+impl PendingRequest {
     /// Splits a reply into one reply for each event, with the event's index in the history. Omits the keys that a range
     /// read leaves for its next page.
     #[must_use]
-    pub fn answers(&self, reply: &Reply, site: &Site) -> Vec<(usize, Reply)> {
+    pub fn answers(&self, reply: &Reply, sim: &SimState) -> Vec<(usize, Reply)> {
         match &self.request.operation {
-            Operation::List(listing) => lists::answers(self, listing, reply, site),
+            Operation::List(listing) => lists::answers(self, listing, reply, sim),
             _ => self.events.iter().copied().zip(replies(&self.request, reply)).collect(),
         }
     }
@@ -59,125 +59,126 @@ impl Asked {
 /// All clients of a run.
 #[derive(Debug)]
 pub struct Clients {
-    dice: Dice,
+    rng: Rng,
     /// Decides which writes are sloppy.
-    sloppy: Dice,
+    sloppy: Rng,
     /// Decides which reads become range reads or scans.
-    pages: Dice,
+    pages: Rng,
     /// Decides which node gets the retry of a data type operation.
-    retries: Dice,
+    retries: Rng,
     /// Whether the workload sends data type operations.
     typed: bool,
     /// The request that each client will retry because its outcome is unknown.
-    again: Vec<Option<Asked>>,
+    to_retry: Vec<Option<PendingRequest>>,
     /// What each client has seen of each key. The last element is for the simulator's own requests.
     known: Vec<BTreeMap<usize, Known>>,
-    open: BTreeMap<Ticket, Asked>,
+    open: BTreeMap<Ticket, PendingRequest>,
     tickets: u64,
     serial: u64,
     /// The number of requests that clients have sent, including retries.
-    pub asked: u64,
+    pub sent: u64,
 }
 
 impl Clients {
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
-        let dice = Dice::new(plan.seed, part::CLIENTS);
-        let (again, known) = (vec![None; plan.clients], vec![BTreeMap::new(); plan.clients + 1]);
-        let sloppy = Dice::new(plan.seed, part::SLOPPY + 1);
-        let pages = Dice::new(plan.seed, part::LISTS + (1 << 32));
-        let (retries, typed) = (Dice::new(plan.seed, part::RETRIES), plan.workload.is_typed());
+        let rng = Rng::new(plan.seed, part::CLIENTS);
+        let (to_retry, known) = (vec![None; plan.clients], vec![BTreeMap::new(); plan.clients + 1]);
+        let sloppy = Rng::new(plan.seed, part::SLOPPY + 1);
+        let pages = Rng::new(plan.seed, part::LISTS + (1 << 32));
+        let (retries, typed) = (Rng::new(plan.seed, part::RETRIES), plan.workload.is_typed());
         Self {
-            dice,
+            rng,
             sloppy,
             pages,
             retries,
             typed,
-            again,
+            to_retry,
             known,
             open: BTreeMap::new(),
             tickets: 0,
             serial: 0,
-            asked: 0,
+            sent: 0,
         }
     }
 
     /// Draws a client's pause before its next request, in microseconds.
     pub fn pause(&mut self, plan: &Plan) -> u64 {
         // Sometimes pause long enough for tombstones to be purged.
-        let rests = plan.workload == Kind::Graves && self.dice.chance(10);
-        self.dice.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
+        let rests = plan.workload == Workload::Tombstones && self.rng.chance(10);
+        self.rng.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
     }
 
     /// Excludes skipped time from the latency of the pending requests.
-    pub(crate) fn leaped(&mut self, by_us: u64) {
-        self.open.values_mut().for_each(|asked| asked.sent_mono_us += by_us);
+    pub(crate) fn skip_time(&mut self, by_us: u64) {
+        self.open.values_mut().for_each(|pending| pending.sent_mono_us += by_us);
     }
 
     /// Returns a client's next request and the node to send it to. Returns `None` if no node is running or the load has
     /// ended.
-    pub fn next(&mut self, client: usize, site: &mut Site) -> Option<(NodeId, Ticket, Request)> {
-        let alive: Vec<NodeId> = site.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
-        if site.phase != Phase::Safety || alive.is_empty() || self.asked >= site.plan.operations {
+    pub fn next(&mut self, client: usize, sim: &mut SimState) -> Option<(NodeId, Ticket, Request)> {
+        let alive: Vec<NodeId> = sim.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
+        if sim.phase != Phase::Safety || alive.is_empty() || self.sent >= sim.plan.operations {
             return None;
         }
-        self.asked += 1;
+        self.sent += 1;
         // The retry of a data type operation may go to any node, as it does with gRPC.
-        if let Some(mut again) = self.again[client].take_if(|_| self.typed).filter(|again| is_recent(again, site)) {
+        if let Some(mut again) = self.to_retry[client].take_if(|_| self.typed).filter(|again| is_recent(again, sim)) {
             if !alive.contains(&again.node) || self.retries.chance(60) {
                 again.node = self.retries.pick(&alive);
             }
-            let machine = &site.machines[again.node.0 as usize - 1];
-            (again.opening, again.request.retried) = (machine.opening, true);
-            (again.sent_us, again.sent_mono_us) = sent(machine, site.now_us);
+            let machine = &sim.machines[again.node.0 as usize - 1];
+            (again.boot_id, again.request.retried) = (machine.boot_id, true);
+            (again.sent_us, again.sent_mono_us) = sent(machine, sim.now_us);
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
         // Any other retry goes only to the node that knows the request id. In a causal keyspace it must reach the same
         // process, because a restarted process would create a second sibling.
-        let knows = |asked: &Asked| {
-            let same = site.machines[asked.node.0 as usize - 1].opening == asked.opening;
-            let owns = coordinates(&asked.request, &site.machines[asked.node.0 as usize - 1]);
-            alive.contains(&asked.node) && owns && (same || !site.plan.workload.is_causal())
+        let knows = |pending: &PendingRequest| {
+            let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
+            let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
+            alive.contains(&pending.node) && owns && (same || !sim.plan.workload.is_causal())
         };
-        if let Some(again) = self.again[client].take().filter(knows) {
+        if let Some(again) = self.to_retry[client].take().filter(knows) {
             let (node, request) = (again.node, again.request.clone());
-            let machine = &site.machines[node.0 as usize - 1];
-            let (opening, (sent_us, sent_mono_us)) = (machine.opening, sent(machine, site.now_us));
-            return Some((node, self.put(Asked { opening, sent_us, sent_mono_us, ..again }), request));
+            let machine = &sim.machines[node.0 as usize - 1];
+            let (boot_id, (sent_us, sent_mono_us)) = (machine.boot_id, sent(machine, sim.now_us));
+            return Some((node, self.put(PendingRequest { boot_id, sent_us, sent_mono_us, ..again }), request));
         }
-        let node = self.dice.pick(&alive);
+        let node = self.rng.pick(&alive);
         let known = &self.known[client];
-        let once = site.plan.once;
-        let mut work = Work { dice: &mut self.dice, keys: &site.keys, serial: &mut self.serial, known, once };
-        let Invented { operation, context, saw } = site.plan.workload.invent(&mut work);
-        let (writes, hasty) = (!operation.reads(), site.plan.workload == Kind::Graves);
+        let delete_once = sim.plan.delete_once;
+        let mut generator =
+            Generator { rng: &mut self.rng, keys: &sim.keys, serial: &mut self.serial, known, delete_once };
+        let Generated { operation, context, observed } = sim.plan.workload.generate(&mut generator);
+        let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
         // Node 1 may be an epoch behind.
-        let node = if once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
+        let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
-            quorum: self.quorum(&site.plan, writes),
-            durability: (writes && self.dice.chance(site.plan.weak_percent)).then_some(Durability::Os),
-            deadline_ms: self.dice.pick(if hasty { &DEADLINES_SHORT_MS } else { &DEADLINES_MS }),
+            quorum: self.quorum(&sim.plan, writes),
+            durability: (writes && self.rng.chance(sim.plan.weak_percent)).then_some(Durability::Os),
+            deadline_ms: self.rng.pick(if hasty { &DEADLINES_SHORT_MS } else { &DEADLINES_MS }),
             ttl_ms: None,
             expires_ms: None,
-            request_id: writes.then(|| id(self.dice.draw(), site)),
+            request_id: writes.then(|| id(self.rng.draw(), sim)),
             retried: false,
-            context: context.map(|context| carried(context, &site.plan)),
-            sloppy: writes && self.sloppy.chance(site.plan.sloppy_percent),
+            context: context.map(|context| context_to_send(context, &sim.plan)),
+            sloppy: writes && self.sloppy.chance(sim.plan.sloppy_percent),
             node_confirms: None,
             connection: 1 + client as u64,
             session: None,
         };
-        let request = self.page_of(request, node, site);
-        let ticket = self.ask(Some(client), node, (request.clone(), saw), site);
+        let request = self.page_of(request, node, sim);
+        let ticket = self.register(Some(client), node, (request.clone(), observed), sim);
         Some((node, ticket, request))
     }
 
     /// Turns some reads into a range read or scan near their key. Returns other requests unchanged.
-    fn page_of(&mut self, request: Request, node: NodeId, site: &Site) -> Request {
-        let lists = site.plan.lists && site.machine(node).level > 0 && request.operation.reads();
-        let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::invent(&mut self.pages, key));
+    fn page_of(&mut self, request: Request, node: NodeId, sim: &SimState) -> Request {
+        let lists = sim.plan.lists && sim.machine(node).level > 0 && request.operation.reads();
+        let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::generate(&mut self.pages, key));
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
 
@@ -185,37 +186,37 @@ impl Clients {
     fn quorum(&mut self, plan: &Plan, writes: bool) -> Option<u8> {
         let (n, r, w) = plan.quorums;
         let least = if writes { w } else { r };
-        let asked = self.dice.chance(10).then(|| self.dice.between(u64::from(least), u64::from(n) + 1) as u8);
+        let chosen = self.rng.chance(10).then(|| self.rng.between(u64::from(least), u64::from(n) + 1) as u8);
         match plan.mutation {
-            Some(Mutation::ReadQuorumShort) if !writes => Some(asked.unwrap_or(least).max(2) - 1),
-            Some(Mutation::WriteQuorumShort) if writes => Some(asked.unwrap_or(least).max(2) - 1),
+            Some(Mutation::ReadQuorumShort) if !writes => Some(chosen.unwrap_or(least).max(2) - 1),
+            Some(Mutation::WriteQuorumShort) if writes => Some(chosen.unwrap_or(least).max(2) - 1),
             // If N changes, an explicit quorum could become too small, or larger than N.
             _ if plan.faults.has(Fault::Copies) => None,
-            _ => asked,
+            _ => chosen,
         }
     }
 
     /// Registers a request that is about to be sent, and adds its events to the history. `observed` has the values that
     /// the writer of each part has seen.
-    pub fn ask(
+    pub fn register(
         &mut self,
         client: Option<usize>,
         node: NodeId,
-        (request, saw): (Request, Vec<Saw>),
-        site: &mut Site,
+        (request, observed): (Request, Vec<Observed>),
+        sim: &mut SimState,
     ) -> Ticket {
-        let at = |key: &Key| site.keys.iter().position(|known| known == key).unwrap_or_default();
+        let at = |key: &Key| sim.keys.iter().position(|known| known == key).unwrap_or_default();
         let parts: Vec<_> = match &request.operation {
-            Operation::List(listing) => lists::parts(listing, &site.keys),
-            _ => parts(&request).into_iter().map(|(key, act)| (at(key), act)).collect(),
+            Operation::List(listing) => lists::parts(listing, &sim.keys),
+            _ => parts(&request).into_iter().map(|(key, action)| (at(key), action)).collect(),
         };
-        let saw = saw.into_iter().chain(std::iter::repeat_with(Saw::new));
-        let begin = |((key, act), saw)| site.history.begin(key, act, site.now_us, saw);
-        let events = parts.into_iter().zip(saw).map(begin).collect();
-        let machine = &site.machines[node.0 as usize - 1];
-        let (opening, (sent_us, sent_mono_us)) = (machine.opening, sent(machine, site.now_us));
+        let observed = observed.into_iter().chain(std::iter::repeat_with(Observed::new));
+        let begin = |((key, action), observed)| sim.history.begin(key, action, sim.now_us, observed);
+        let events = parts.into_iter().zip(observed).map(begin).collect();
+        let machine = &sim.machines[node.0 as usize - 1];
+        let (boot_id, (sent_us, sent_mono_us)) = (machine.boot_id, sent(machine, sim.now_us));
         let coordinates = coordinates(&request, machine);
-        self.put(Asked { client, request, node, opening, sent_us, sent_mono_us, events, coordinates })
+        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates })
     }
 
     /// What the simulator's own requests have seen of the key with index `at`.
@@ -225,32 +226,32 @@ impl Clients {
     }
 
     /// Updates what a client has seen of a key, after a read or write.
-    fn learn(&mut self, client: usize, event: &crate::history::Event, reply: &Reply, kind: Kind) {
-        let known = match (&event.act, reply) {
-            (Act::Read(shown), Ok(Answer::Found { context: Some(context), .. })) => {
-                Known { context: Some(context.clone()), saw: shown.iter().filter_map(|value| *value).collect() }
+    fn observe(&mut self, client: usize, event: &crate::history::Event, reply: &Reply, kind: Workload) {
+        let known = match (&event.action, reply) {
+            (Action::Read(shown), Ok(Answer::Found { context: Some(context), .. })) => {
+                Known { context: Some(context.clone()), observed: shown.iter().filter_map(|value| *value).collect() }
             }
             // The client may later remove these elements from the set.
-            (Act::Read(shown), Ok(Answer::Viewed { .. })) => {
-                Known { context: None, saw: shown.iter().filter_map(|value| *value).collect() }
+            (Action::Read(shown), Ok(Answer::Viewed { .. })) => {
+                Known { context: None, observed: shown.iter().filter_map(|value| *value).collect() }
             }
-            (Act::Write(Some(value)), Ok(Answer::Applied { .. })) => {
+            (Action::Write(Some(value)), Ok(Answer::Applied { .. })) => {
                 let mut known = self.known[client].get(&event.key).cloned().unwrap_or_default();
-                known.saw.insert(*value);
+                known.observed.insert(*value);
                 known
             }
-            (Act::Write(value), Ok(Answer::Written { context: Some(context), .. })) if kind == Kind::Sets => {
-                let saw = event.saw.iter().copied().chain(*value).collect();
-                Known { context: Some(context.clone()), saw }
+            (Action::Write(value), Ok(Answer::Written { context: Some(context), .. })) if kind == Workload::Sets => {
+                let observed = event.observed.iter().copied().chain(*value).collect();
+                Known { context: Some(context.clone()), observed }
             }
             _ => return,
         };
         self.known[client].insert(event.key, known);
     }
 
-    fn put(&mut self, asked: Asked) -> Ticket {
+    fn put(&mut self, pending: PendingRequest) -> Ticket {
         self.tickets += 1;
-        self.open.insert(Ticket(self.tickets), asked);
+        self.open.insert(Ticket(self.tickets), pending);
         Ticket(self.tickets)
     }
 
@@ -262,33 +263,33 @@ impl Clients {
 
     /// Records a reply in the history, and returns its request. Returns `None` if no request with this ticket is
     /// pending.
-    pub fn replied(&mut self, ticket: Ticket, reply: &Reply, site: &mut Site) -> Option<Asked> {
-        let asked = self.open.remove(&ticket)?;
+    pub fn replied(&mut self, ticket: Ticket, reply: &Reply, sim: &mut SimState) -> Option<PendingRequest> {
+        let pending = self.open.remove(&ticket)?;
         let mut all_good = true;
-        for (at, reply) in asked.answers(reply, site) {
+        for (at, reply) in pending.answers(reply, sim) {
             all_good &= reply.is_ok();
-            heard(&mut site.history, at, &reply, site.now_us, counts(&asked.request, &site.plan));
-            let client = asked.client.unwrap_or(self.known.len() - 1);
-            self.learn(client, &site.history.events[at], &reply, site.plan.workload);
+            record_reply(&mut sim.history, at, &reply, sim.now_us, is_durable(&pending.request, &sim.plan));
+            let client = pending.client.unwrap_or(self.known.len() - 1);
+            self.observe(client, &sim.history.events[at], &reply, sim.plan.workload);
         }
-        let retry = !all_good && asked.coordinates && self.dice.chance(60);
-        if let Some(client) = asked.client.filter(|_| retry) {
-            self.again[client] = Some(asked.clone());
+        let retry = !all_good && pending.coordinates && self.rng.chance(60);
+        if let Some(client) = pending.client.filter(|_| retry) {
+            self.to_retry[client] = Some(pending.clone());
         }
-        Some(asked)
+        Some(pending)
     }
 
     /// Drops the pending requests of a crashed node, and returns their clients. The clients retry 80 % of the data type
     /// operations.
-    pub fn lost(&mut self, node: NodeId) -> Vec<usize> {
+    pub fn on_crash(&mut self, node: NodeId) -> Vec<usize> {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
-        let lost: Vec<Asked> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
-        for asked in lost.iter().filter(|asked| self.typed && !asked.request.operation.reads()) {
-            if let Some(client) = asked.client.filter(|_| self.retries.chance(80)) {
-                self.again[client] = Some(asked.clone());
+        let lost: Vec<PendingRequest> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
+        for pending in lost.iter().filter(|pending| self.typed && !pending.request.operation.reads()) {
+            if let Some(client) = pending.client.filter(|_| self.retries.chance(80)) {
+                self.to_retry[client] = Some(pending.clone());
             }
         }
-        lost.into_iter().filter_map(|asked| asked.client).collect()
+        lost.into_iter().filter_map(|pending| pending.client).collect()
     }
 
     /// Whether the request with this ticket still waits for its reply.
@@ -305,7 +306,7 @@ impl Clients {
 }
 
 /// Returns the context to send. Only a deliberate bug changes the context.
-fn carried(context: Context, plan: &Plan) -> Context {
+fn context_to_send(context: Context, plan: &Plan) -> Context {
     if plan.mutation != Some(Mutation::PlainMaximum) {
         return context;
     }
@@ -313,15 +314,15 @@ fn carried(context: Context, plan: &Plan) -> Context {
 }
 
 /// Makes a request id. The id of a data type operation is a UUIDv7, which contains its creation time.
-fn id(number: u64, site: &Site) -> u128 {
-    let made_ms = u128::from(BIRTH_MS + site.now_us / MS);
+fn id(number: u64, sim: &SimState) -> u128 {
+    let made_ms = u128::from(START_MS + sim.now_us / MS);
     let uuid = made_ms << 80 | 7 << 76 | 2 << 62 | u128::from(number >> 2);
-    if site.plan.workload.is_typed() { uuid } else { number.into() }
+    if sim.plan.workload.is_typed() { uuid } else { number.into() }
 }
 
 /// Whether a request is less than a minute old. Clients do not retry older requests.
-fn is_recent(asked: &Asked, site: &Site) -> bool {
-    asked.events.iter().all(|at| site.now_us < site.history.events[*at].began + 60_000 * MS)
+fn is_recent(pending: &PendingRequest, sim: &SimState) -> bool {
+    pending.events.iter().all(|at| sim.now_us < sim.history.events[*at].began + 60_000 * MS)
 }
 
 fn sent(machine: &Machine, now_us: u64) -> (u64, u64) {
@@ -329,26 +330,26 @@ fn sent(machine: &Machine, now_us: u64) -> (u64, u64) {
 }
 
 /// Whether an acknowledgement of this request guarantees that the write survives all faults of the run.
-fn counts(request: &Request, plan: &Plan) -> bool {
+fn is_durable(request: &Request, plan: &Plan) -> bool {
     !plan.loses_power() || request.durability != Some(Durability::Os)
 }
 
-fn heard(history: &mut History, at: usize, reply: &Reply, now_us: u64, counts: bool) {
+fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, durable: bool) {
     let event = &mut history.events[at];
     match reply {
         Ok(Answer::Found { versions, .. }) => {
             let seen = versions.iter().filter_map(|v| v.value.as_ref()).flat_map(|value| numbers(value));
-            event.act = Act::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
+            event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
         // A sloppy write counts as unacknowledged: quorum reads may miss it until its hints are delivered. Its
         // timestamp is also not ordered with other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
-            event.act = Act::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
+            event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
             event.ended = Some(now_us);
         }
-        Ok(_) if counts => event.ended = Some(now_us),
+        Ok(_) if durable => event.ended = Some(now_us),
         Ok(_) | Err(_) => {}
     }
 }
@@ -390,14 +391,14 @@ fn added(operation: &[u8]) -> Option<u64> {
 
 /// Splits a request into its action on each key.
 #[must_use]
-pub fn parts(request: &Request) -> Vec<(&Key, Act)> {
+pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
     match &request.operation {
-        Operation::Get { key } | Operation::View { key, .. } => vec![(key, Act::Read(Vec::new()))],
-        Operation::Apply { key, operation } => vec![(key, Act::Write(added(operation)))],
-        Operation::Put { key, value } => vec![(key, Act::Write(Some(number(value))))],
-        Operation::Delete { key } => vec![(key, Act::Write(None))],
+        Operation::Get { key } | Operation::View { key, .. } => vec![(key, Action::Read(Vec::new()))],
+        Operation::Apply { key, operation } => vec![(key, Action::Write(added(operation)))],
+        Operation::Put { key, value } => vec![(key, Action::Write(Some(number(value))))],
+        Operation::Delete { key } => vec![(key, Action::Write(None))],
         Operation::Batch { items } => {
-            items.iter().map(|i| (&i.key, Act::Write(i.value.as_ref().map(|v| number(v))))).collect()
+            items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
         // These requests name no single keys. `lists::parts` finds the keys of a range read or scan.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),

@@ -3,12 +3,12 @@
 //! One, most or all machines can be ahead. In production this happens if hardware clocks show local time and NTP starts
 //! after the store.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
+use crate::inject::FaultEnd;
 use crate::mutation::Mutation;
 use crate::plan::{MS, Plan, part};
-use crate::site::{Phase, Site};
-use crate::trouble::End;
+use crate::rng::Rng;
+use crate::sim_state::{Phase, SimState};
 use crate::world::{Event, World};
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::{Clocks, Hlc};
@@ -26,62 +26,62 @@ const RESTART_PERCENT: u64 = 8;
 impl Plan {
     /// Enables clocks that are far ahead, or restarts of the whole cluster, in some seeds.
     pub(crate) fn set_back(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::SET_BACK);
-        let (set_back, restart) = (dice.chance(SET_BACK_PERCENT), dice.chance(RESTART_PERCENT));
-        if set_back && !self.once {
+        let mut rng = Rng::new(self.seed, part::SET_BACK);
+        let (set_back, restart) = (rng.chance(SET_BACK_PERCENT), rng.chance(RESTART_PERCENT));
+        if set_back && !self.delete_once {
             self.faults = self.faults.with(Fault::SetBack);
         }
-        if restart && !self.once {
+        if restart && !self.delete_once {
             self.faults = self.faults.with(Fault::Restart);
         }
         self
     }
 }
 
-impl Site {
+impl SimState {
     /// The clocks in a frame that `node` sends when its wall clock shows `wall_ms`.
     pub(crate) fn clocks(&self, node: &Node, wall_ms: u64) -> Clocks {
         let hybrid = node.clock().max(Hlc::from_ms(wall_ms));
-        if self.plan.mutation == Some(Mutation::WallUntold) { hybrid.into() } else { Clocks { hybrid, wall_ms } }
+        if self.plan.mutation == Some(Mutation::NoWallClock) { hybrid.into() } else { Clocks { hybrid, wall_ms } }
     }
 }
 
 impl World {
     /// The clocks of a frame as the receiver `by` sees them. Only a deliberate bug changes them.
-    pub(crate) fn believed(&self, by: NodeId, clocks: Clocks) -> Clocks {
-        let own = self.site.machine(by).now(self.site.now_us).wall_ms;
-        let blind = self.site.plan.mutation == Some(Mutation::AnyClock);
+    pub(crate) fn received_clocks(&self, by: NodeId, clocks: Clocks) -> Clocks {
+        let own = self.sim.machine(by).now(self.sim.now_us).wall_ms;
+        let blind = self.sim.plan.mutation == Some(Mutation::AnyClock);
         Clocks { wall_ms: if blind { own } else { clocks.wall_ms }, ..clocks }
     }
 
     /// Sets the clocks of some machines ahead, starting with `first`, and schedules their corrections. In half of the
     /// cases, all processes restart at the time of the corrections.
     pub(crate) fn set_ahead(&mut self, first: NodeId, lasts: u64, number: u64) {
-        let machines = self.site.plan.machines();
+        let machines = self.sim.plan.machines();
         let count = [1, 1, machines / 2 + 1, machines][number as usize % 4];
         let by_ms = AHEAD_MS[(number >> 8) as usize % AHEAD_MS.len()];
         for i in 0..count {
             let machine = self.machine(NodeId(1 + (first.0 - 1 + i) % machines));
             (machine.ahead_ms, machine.was_ahead) = (by_ms, true);
         }
-        self.site.many_ahead |= self.site.machines.iter().filter(|machine| machine.was_ahead).count() > 1;
+        self.sim.many_ahead |= self.sim.machines.iter().filter(|machine| machine.was_ahead).count() > 1;
         if number >> 16 & 1 == 1 {
-            self.schedule(lasts, Event::End(End::RestartAll));
+            self.schedule(lasts, Event::FaultEnd(FaultEnd::RestartAll));
         }
         for id in (1..=machines).map(NodeId) {
             let after = lasts + (number >> 24).rotate_left(id.0 as u32 * 7) % (50 * MS);
-            self.schedule(after, Event::End(End::SetRight(id)));
+            self.schedule(after, Event::FaultEnd(FaultEnd::ClockAhead(id)));
         }
     }
 
     /// Crashes all processes, which restart in random order.
     pub(crate) fn restart_all(&mut self, lasts: u64) {
-        if self.site.phase != Phase::Safety {
+        if self.sim.phase != Phase::Safety {
             return;
         }
-        for id in (1..=self.site.plan.machines()).map(NodeId) {
-            let lasts = self.dice.between(lasts / 4, lasts + MS);
-            self.crash(id, self.site.plan.loses_power(), lasts);
+        for id in (1..=self.sim.plan.machines()).map(NodeId) {
+            let lasts = self.rng.between(lasts / 4, lasts + MS);
+            self.crash(id, self.sim.plan.loses_power(), lasts);
         }
     }
 }

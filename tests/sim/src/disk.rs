@@ -1,29 +1,29 @@
 //! A simulated disk in memory, with fault injection. A power cut discards all writes since the last fsync.
 
 use bytes::Bytes;
-use mks_logic::index::metadata::{Fingerprint, OUTLINE_BYTES, Outline, OutlineTable};
+use mks_logic::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::protocol::job::HintId;
-use mks_logic::replica::{Outlines, scrub};
+use mks_logic::replica::{MetaCache, scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The metadata cache holds only six entries, so that keys evict each other.
-const OUTLINES_BYTES: usize = 6 * OUTLINE_BYTES;
+const META_CACHE_BYTES: usize = 6 * META_BYTES;
 
 /// The fault that is injected into a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Trouble {
+pub enum DiskFault {
     #[default]
     None,
     /// Every write fails with this error and has no effect.
-    Changes(StoreError),
+    Writes(StoreError),
     /// Writes and point reads fail with this error.
-    Everything(StoreError),
+    ReadsAndWrites(StoreError),
     /// The next fsync fails, and the store stops until it is reopened. With `true`, the batch is applied despite the
     /// error.
-    Sync(bool),
+    Fsync(bool),
 }
 
 type Rows = BTreeMap<Bytes, Bytes>;
@@ -31,31 +31,31 @@ type Rows = BTreeMap<Bytes, Bytes>;
 /// A simulated disk, together with the metadata cache of the process that uses it.
 #[derive(Debug, Default)]
 pub struct Disk {
-    platter: Mutex<Platter>,
+    state: Mutex<DiskState>,
 }
 
 #[derive(Debug, Default)]
-struct Platter {
+struct DiskState {
     rows: [Rows; Table::ALL.len()],
     /// The synced value of each key that changed since the last fsync. A power cut restores these values.
     unsynced: [BTreeMap<Bytes, Option<Bytes>>; Table::ALL.len()],
-    trouble: Trouble,
+    fault: DiskFault,
     /// The store stopped after a failed fsync.
     stopped: bool,
     /// The key of a corrupt record, and the bit that reads return flipped until the record is overwritten.
     flipped: Option<(Bytes, u64)>,
     /// The keys of all records that were ever corrupt. The disk may have lost versions of these records.
-    hurt: BTreeSet<Bytes>,
+    corrupted: BTreeSet<Bytes>,
     /// An fsync reports success but persists nothing.
-    lies: bool,
+    skips_fsync: bool,
     /// The metadata cache, which a crash of the process discards.
-    outlines: Option<OutlineTable>,
+    meta_cache: Option<MetaTable>,
     fsyncs: u64,
 }
 
-impl Platter {
+impl DiskState {
     /// Returns a stored value as a read sees it, with a flipped bit if the record is corrupt.
-    fn shown(&self, table: Table, key: &[u8], value: &Bytes) -> Bytes {
+    fn read_back(&self, table: Table, key: &[u8], value: &Bytes) -> Bytes {
         match &self.flipped {
             Some((flipped, number)) if flipped[..] == *key && table == Table::Records && !value.is_empty() => {
                 let mut bytes = value.to_vec();
@@ -99,84 +99,84 @@ fn stopped() -> StoreError {
 }
 
 impl Disk {
-    fn platter(&self) -> MutexGuard<'_, Platter> {
-        self.platter.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, DiskState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces the active fault.
-    pub fn trouble(&self, trouble: Trouble) {
-        self.platter().trouble = trouble;
+    pub fn fault(&self, fault: DiskFault) {
+        self.state().fault = fault;
     }
 
     /// The number of successful fsyncs.
     #[must_use]
     pub fn fsyncs(&self) -> u64 {
-        self.platter().fsyncs
+        self.state().fsyncs
     }
 
     /// Whether an fsync failed, so that the process must exit.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.platter().stopped
+        self.state().stopped
     }
 
     /// Makes every later fsync report success without persisting anything.
-    pub fn lie(&self) {
-        self.platter().lies = true;
+    pub fn skip_fsyncs(&self) {
+        self.state().skips_fsync = true;
     }
 
     /// Flips a bit of one record, both chosen by `number`. Returns false if the disk has no record.
     pub fn flip(&self, number: u64) -> bool {
-        let mut platter = self.platter();
-        let records = &platter.rows[Table::Records as usize];
+        let mut state = self.state();
+        let records = &state.rows[Table::Records as usize];
         let key = records.keys().nth(number as usize % records.len().max(1)).cloned();
-        platter.hurt.extend(key.clone());
-        platter.flipped = key.map(|key| (key, number));
-        platter.flipped.is_some()
+        state.corrupted.extend(key.clone());
+        state.flipped = key.map(|key| (key, number));
+        state.flipped.is_some()
     }
 
     /// Whether a stored record is corrupt.
     #[must_use]
     pub fn is_flipped(&self) -> bool {
-        let platter = self.platter();
-        platter.flipped.as_ref().is_some_and(|(key, _)| platter.rows[Table::Records as usize].contains_key(key))
+        let state = self.state();
+        state.flipped.as_ref().is_some_and(|(key, _)| state.rows[Table::Records as usize].contains_key(key))
     }
 
     /// Whether no record is corrupt, and anti-entropy has compared all restored records with the other owners.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         !self.is_flipped() && scrub::unsure(self).is_ok_and(|unsure| unsure.is_empty())
     }
 
     /// Whether the record with this engine key was ever corrupt.
     #[must_use]
-    pub fn is_hurt(&self, key: &[u8]) -> bool {
-        self.platter().hurt.contains(key)
+    pub fn was_corrupted(&self, key: &[u8]) -> bool {
+        self.state().corrupted.contains(key)
     }
 
     /// Ends the active fault. Corrupt records stay corrupt.
-    pub fn mend(&self) {
-        self.platter().trouble = Trouble::None;
+    pub fn heal(&self) {
+        self.state().fault = DiskFault::None;
     }
 
     /// Reopens the store for a new process, which ends the stop after a failed fsync.
     pub fn open(&self) {
-        self.platter().stopped = false;
+        self.state().stopped = false;
     }
 
     /// Discards the metadata cache, as a crash of the process does.
-    pub fn forget(&self) {
-        self.platter().outlines = None;
+    pub fn drop_cache(&self) {
+        self.state().meta_cache = None;
     }
 
     /// Discards all unsynced writes. The metadata cache stays until [`Disk::drop_cache`] is called.
     pub fn lose_power(&self) {
-        let mut platter = self.platter();
+        let mut state = self.state();
         for table in Table::ALL {
-            for (key, value) in std::mem::take(&mut platter.unsynced[table as usize]) {
+            for (key, value) in std::mem::take(&mut state.unsynced[table as usize]) {
                 match value {
-                    Some(value) => drop(platter.rows[table as usize].insert(key, value)),
-                    None => drop(platter.rows[table as usize].remove(&key)),
+                    Some(value) => drop(state.rows[table as usize].insert(key, value)),
+                    None => drop(state.rows[table as usize].remove(&key)),
                 }
             }
         }
@@ -185,22 +185,22 @@ impl Disk {
     /// Returns the record with this engine key as it was written, ignoring injected faults.
     #[must_use]
     pub fn record(&self, key: &[u8]) -> Record {
-        decoded(self.platter().rows[Table::Records as usize].get(key).cloned())
+        decoded(self.state().rows[Table::Records as usize].get(key).cloned())
     }
 
     /// Returns the record as it would be after a power cut.
     #[must_use]
     pub fn synced_record(&self, key: &[u8]) -> Record {
-        let platter = self.platter();
-        let synced = platter.unsynced[Table::Records as usize].get(key).cloned();
-        decoded(synced.unwrap_or_else(|| platter.rows[Table::Records as usize].get(key).cloned()))
+        let state = self.state();
+        let synced = state.unsynced[Table::Records as usize].get(key).cloned();
+        decoded(synced.unwrap_or_else(|| state.rows[Table::Records as usize].get(key).cloned()))
     }
 
     /// Returns the stored hints. With `synced`, returns the hints that would exist after a power cut.
     #[must_use]
     pub fn hints(&self, synced: bool) -> Vec<HintId> {
-        let platter = self.platter();
-        let (rows, unsynced) = (&platter.rows[Table::Hints as usize], &platter.unsynced[Table::Hints as usize]);
+        let state = self.state();
+        let (rows, unsynced) = (&state.rows[Table::Hints as usize], &state.unsynced[Table::Hints as usize]);
         let lasts = |key: &&Bytes| !synced || !matches!(unsynced.get(*key), Some(None));
         // A power cut restores the hints whose deletion is not synced.
         let back = unsynced.iter().filter(|(_, before)| synced && before.is_some()).map(|(key, _)| key);
@@ -209,8 +209,8 @@ impl Disk {
 
     /// The digest of a record in the metadata cache.
     #[must_use]
-    pub fn remembered(&self, key: &[u8]) -> Option<u64> {
-        Outlines::get(self, key).map(|outline| outline.digest)
+    pub fn cached_digest(&self, key: &[u8]) -> Option<u64> {
+        MetaCache::get(self, key).map(|meta| meta.digest)
     }
 }
 
@@ -223,48 +223,48 @@ fn fingerprint(key: &[u8]) -> Fingerprint {
     Fingerprint::of(&[0; 16], key)
 }
 
-impl Outlines for Disk {
-    fn get(&self, key: &[u8]) -> Option<Outline> {
-        self.platter().outlines.as_ref()?.get(fingerprint(key))
+impl MetaCache for Disk {
+    fn get(&self, key: &[u8]) -> Option<RecordMeta> {
+        self.state().meta_cache.as_ref()?.get(fingerprint(key))
     }
 
-    fn put(&self, key: &[u8], outline: Outline) {
-        let mut platter = self.platter();
-        platter.outlines.get_or_insert_with(|| OutlineTable::new(OUTLINES_BYTES)).put(fingerprint(key), outline);
+    fn put(&self, key: &[u8], meta: RecordMeta) {
+        let mut state = self.state();
+        state.meta_cache.get_or_insert_with(|| MetaTable::new(META_CACHE_BYTES)).put(fingerprint(key), meta);
     }
 
     fn forget(&self, key: &[u8]) {
-        if let Some(table) = &mut self.platter().outlines {
+        if let Some(table) = &mut self.state().meta_cache {
             table.forget(fingerprint(key));
         }
     }
 
     fn clear(&self) {
-        self.platter().outlines = None;
+        self.state().meta_cache = None;
     }
 }
 
 impl Read for Disk {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let platter = self.platter();
-        if platter.stopped {
+        let state = self.state();
+        if state.stopped {
             return Err(stopped());
         }
-        if let Trouble::Everything(error) = &platter.trouble {
+        if let DiskFault::ReadsAndWrites(error) = &state.fault {
             return Err(error.clone());
         }
-        Ok(platter.rows[table as usize].get(key).map(|value| platter.shown(table, key, value)))
+        Ok(state.rows[table as usize].get(key).map(|value| state.read_back(table, key, value)))
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let platter = self.platter();
-        if platter.stopped {
+        let state = self.state();
+        if state.stopped {
             return Err(stopped());
         }
         let within = |key: &Bytes| end.is_none_or(|end| &key[..] < end);
         let from = Bytes::copy_from_slice(start);
-        for (key, value) in platter.rows[table as usize].range(from..).take_while(|(key, _)| within(key)) {
-            if visit(key, &platter.shown(table, key, value)).is_break() {
+        for (key, value) in state.rows[table as usize].range(from..).take_while(|(key, _)| within(key)) {
+            if visit(key, &state.read_back(table, key, value)).is_break() {
                 break;
             }
         }
@@ -274,41 +274,41 @@ impl Read for Disk {
 
 impl Store for Disk {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        let mut platter = self.platter();
-        if platter.stopped {
+        let mut state = self.state();
+        if state.stopped {
             return Err(stopped());
         }
-        match platter.trouble.clone() {
-            Trouble::None => {}
-            Trouble::Changes(error) | Trouble::Everything(error) => return Err(error),
-            Trouble::Sync(_) if durability == Durability::Os => {}
-            Trouble::Sync(there) => {
+        match state.fault.clone() {
+            DiskFault::None => {}
+            DiskFault::Writes(error) | DiskFault::ReadsAndWrites(error) => return Err(error),
+            DiskFault::Fsync(_) if durability == Durability::Os => {}
+            DiskFault::Fsync(there) => {
                 if there {
-                    platter.change(batch);
+                    state.change(batch);
                 }
-                platter.stopped = true;
-                platter.trouble = Trouble::None;
+                state.stopped = true;
+                state.fault = DiskFault::None;
                 return Err(stopped());
             }
         }
-        platter.change(batch);
-        platter.fsyncs += u64::from(durability == Durability::Sync);
-        if durability == Durability::Sync && !platter.lies {
-            platter.unsynced.iter_mut().for_each(BTreeMap::clear);
+        state.change(batch);
+        state.fsyncs += u64::from(durability == Durability::Sync);
+        if durability == Durability::Sync && !state.skips_fsync {
+            state.unsynced.iter_mut().for_each(BTreeMap::clear);
         }
         Ok(())
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        let rows = self.platter().rows.clone();
-        Box::new(Self { platter: Mutex::new(Platter { rows, ..Platter::default() }) })
+        let rows = self.state().rows.clone();
+        Box::new(Self { state: Mutex::new(DiskState { rows, ..DiskState::default() }) })
     }
 
     fn stats(&self) -> StoreStats {
-        let platter = self.platter();
-        let is_full = matches!(platter.trouble, Trouble::Changes(StoreError::Full(_)));
+        let state = self.state();
+        let is_full = matches!(state.fault, DiskFault::Writes(StoreError::Full(_)));
         let free = if is_full { FreeSpace::Low } else { FreeSpace::Enough };
-        StoreStats { engine: "simulated", free, fsyncs: platter.fsyncs, ..StoreStats::default() }
+        StoreStats { engine: "simulated", free, fsyncs: state.fsyncs, ..StoreStats::default() }
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_failed_fsync_stops_the_store_until_it_is_reopened() {
         let disk = Disk::default();
-        disk.trouble(Trouble::Sync(true));
+        disk.fault(DiskFault::Fsync(true));
         disk.apply(put("a", "1"), Durability::Os).unwrap();
         assert!(disk.apply(put("a", "2"), Durability::Sync).is_err() && disk.is_stopped());
         assert!(Read::get(&disk, Table::Meta, b"a").is_err() && disk.apply(put("a", "3"), Durability::Os).is_err());

@@ -3,11 +3,11 @@
 //! Clients write to that keyspace, also through nodes that have not applied the drop. The history does not record these
 //! writes.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::plan::{Plan, part};
-use crate::rules::LWW_CODE;
+use crate::plugins::LWW_PLUGIN;
+use crate::rng::Rng;
 use crate::world::{Event, World};
 use mks_logic::cluster::{Entry, Keyspace};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId};
@@ -27,14 +27,14 @@ const KEYS: u64 = 12;
 const WRITES: u64 = 5;
 
 /// Whether a ticket belongs to a write to the temporary keyspace.
-pub(crate) const fn is_trial(ticket: Ticket) -> bool {
+pub(crate) const fn is_temp_write(ticket: Ticket) -> bool {
     ticket.0 >= TICKETS
 }
 
 impl Plan {
     /// Enables the temporary keyspace in some seeds.
     pub(crate) fn drops(mut self) -> Self {
-        if Dice::new(self.seed, part::DROPS).chance(DROPS_PERCENT) {
+        if Rng::new(self.seed, part::DROPS).chance(DROPS_PERCENT) {
             self.faults = self.faults.with(Fault::Drop);
         }
         self
@@ -43,56 +43,56 @@ impl Plan {
 
 impl World {
     /// Creates the temporary keyspace, or sometimes drops and recreates it. Then sends writes to the keyspace.
-    pub(crate) fn trial(&mut self, number: u64) {
-        let state = &self.site.log.state;
+    pub(crate) fn churn_keyspace(&mut self, number: u64) {
+        let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
         // Until the first temporary keyspace is created, the latest id belongs to a keyspace of the workload.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
-            self.propose(self.trial_entry());
+            self.propose(self.create_temp_entry());
         } else if number.is_multiple_of(3) {
-            self.replace_trial(number);
+            self.recreate_temp(number);
         }
         for i in 0..WRITES {
-            let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.site.plan.machines());
+            let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
             // A node resolves the name with its own state. Some requests were resolved before the drop.
-            let resolved = self.site.machine(node).state.keyspace(NAME).map(|(id, _)| id);
+            let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());
             let key = Key { keyspace, partition_key: partition_key.into(), sort_key };
             let value = (number ^ i).to_be_bytes().to_vec().into();
             let request =
                 Request { quorum: i.is_multiple_of(2).then_some(1), ..Request::new(Operation::Put { key, value }) };
-            let ticket = Ticket(TICKETS + self.site.now_us * WRITES + i);
+            let ticket = Ticket(TICKETS + self.sim.now_us * WRITES + i);
             self.step(node, Input::Client { ticket, request });
         }
     }
 
     /// Drops the temporary keyspace and recreates it with the same name. In half of the cases, one node lags behind the
     /// epoch log.
-    fn replace_trial(&mut self, number: u64) {
-        let plan = &self.site.plan;
-        let (deaf, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.site.now_us + 3 * plan.every_us);
+    fn recreate_temp(&mut self, number: u64) {
+        let plan = &self.sim.plan;
+        let (lagging, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.sim.now_us + 3 * plan.every_us);
         let again_us = 3 * plan.lag_us;
         if number >> 40 & 1 == 1 {
-            let machine = self.machine(deaf);
-            machine.deaf_until = machine.deaf_until.max(until);
+            let machine = self.machine(lagging);
+            machine.log_lag_until = machine.log_lag_until.max(until);
         }
         self.propose(Entry::DropKeyspace { keyspace: NAME.into(), seen: None });
-        self.schedule(again_us, Event::Propose(Box::new(self.trial_entry())));
+        self.schedule(again_us, Event::Propose(Box::new(self.create_temp_entry())));
     }
 
-    fn trial_entry(&self) -> Entry {
-        let (n, r, w) = self.site.plan.quorums;
+    fn create_temp_entry(&self) -> Entry {
+        let (n, r, w) = self.sim.plan.quorums;
         let keyspace = Keyspace {
             name: NAME.into(),
             n,
             r,
             w,
-            durability: self.site.plan.durability,
+            durability: self.sim.plan.durability,
             ttl_ms: 0,
             resolver: "lww".into(),
-            resolver_hash: LWW_CODE,
+            resolver_hash: LWW_PLUGIN,
             causal: false,
             quarantined: false,
             role: Role::Resolver,
@@ -102,8 +102,8 @@ impl World {
 
     /// For [`Mutation::NameFreedEarly`]: reports that all members have applied a drop, whether they have or not.
     pub(crate) fn free_name_early(&mut self) {
-        let held = self.site.log.state.held_names.get(NAME);
-        let Some(held) = held.filter(|_| self.site.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {
+        let held = self.sim.log.state.held_names.get(NAME);
+        let Some(held) = held.filter(|_| self.sim.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {
             return;
         };
         for node in held.waits {

@@ -106,7 +106,7 @@ impl Fault {
 
     /// Whether the plan enables this class with a separate generator, which leaves the rest of a seed's plan unchanged.
     #[must_use]
-    pub const fn is_apart(self) -> bool {
+    pub const fn has_own_rng(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)
             || matches!(self, Self::SetBack | Self::Restart | Self::Drop | Self::Access);
         is_later || matches!(self, Self::Members | Self::LogStall | Self::Away)

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 
 /// Simulated true time, in microseconds.
-pub type At = u64;
+pub type TimeUs = u64;
 
 /// A client's operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Act {
+pub enum Action {
     /// A write of this value, or a delete (`None`).
     Write(Option<u64>),
     /// A read that returned these values. There are several if the keyspace keeps siblings or its resolver failed.
@@ -20,18 +20,18 @@ pub enum Act {
 pub struct Event {
     /// Index into the keys of the run.
     pub key: usize,
-    pub act: Act,
+    pub action: Action,
     /// When the client sent the first attempt.
-    pub began: At,
+    pub began: TimeUs,
     /// When the client received a success that it can rely on. A write with `None` may take effect at any later time,
     /// or never.
-    pub ended: Option<At>,
+    pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
-    pub saw: Saw,
+    pub observed: Observed,
 }
 
 /// The values that a client has seen.
-pub type Saw = BTreeSet<u64>;
+pub type Observed = BTreeSet<u64>;
 
 /// All operations of the clients in a run.
 #[derive(Clone, Debug, Default)]
@@ -39,16 +39,16 @@ pub struct History {
     /// Ordered by start time.
     pub events: Vec<Event>,
     /// The key index and value of every put that was sent.
-    pub asked: BTreeSet<(usize, u64)>,
+    pub attempted: BTreeSet<(usize, u64)>,
 }
 
 impl History {
     /// Records the start of an operation, and returns its index in `events`.
-    pub fn begin(&mut self, key: usize, act: Act, began: At, saw: Saw) -> usize {
-        if let Act::Write(Some(value)) = act {
-            self.asked.insert((key, value));
+    pub fn begin(&mut self, key: usize, action: Action, began: TimeUs, observed: Observed) -> usize {
+        if let Action::Write(Some(value)) = action {
+            self.attempted.insert((key, value));
         }
-        self.events.push(Event { key, act, began, ended: None, saw });
+        self.events.push(Event { key, action, began, ended: None, observed });
         self.events.len() - 1
     }
 }

@@ -2,16 +2,16 @@
 
 use crate::mutation::Mutation;
 use crate::plan::MS;
-use crate::rules::rehearse;
-use crate::site::Phase;
-use crate::workloads::Kind;
+use crate::plugins::run_shadow;
+use crate::sim_state::Phase;
+use crate::workloads::Workload;
 use crate::world::{Local, World};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::Durability;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::{
-    AskJob, Done, HintJob, HintOutcome, HintWork, Job, Looked, MoveJob, MoveOutcome, MoveWork, Outcome, Question,
-    ReadJob, ScrubJob, ScrubOutcome, ScrubWork, Told, WriteJob,
+    Done, HintJob, HintOutcome, HintWork, Job, MoveJob, MoveOutcome, MoveWork, Outcome, PluginInput, PluginJob,
+    PluginOutput, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork, WriteJob,
 };
 use mks_logic::protocol::message::WriteOutcome;
 use mks_logic::replica::shadow::Trial;
@@ -24,11 +24,11 @@ impl World {
             Job::Write(job) => self.write_soon(id, job),
             Job::Read(job) => self.read_soon(id, job),
             Job::List(job) => self.list_soon(id, job),
-            Job::Ask(job) => self.ask_code(id, job),
+            Job::Plugin(job) => self.call_plugin(id, job),
             Job::Hint(job) => self.hint(id, job),
             Job::Scrub(job) => self.scrub(id, job),
             Job::Move(job) => self.moves_soon(id, job),
-            Job::Seal(job) => self.seals(id, job),
+            Job::Gc(job) => self.gc_job(id, job),
             // A job without a deliberate bug or a special delay needs no arm of its own.
             job => {
                 let done = job.run(self.machine(id).ports());
@@ -44,7 +44,7 @@ impl World {
 
     /// Reports a finished job after a random delay. The process then exits if its store has stopped.
     pub(crate) fn end_job(&mut self, id: NodeId, done: Done) {
-        let delay = self.dice.between(20, MS) * self.machine(id).slow;
+        let delay = self.rng.between(20, MS) * self.machine(id).slow;
         self.report_done(id, delay, done);
         if self.machine(id).disk.is_stopped() {
             self.local(id, delay, Local::Die);
@@ -52,8 +52,8 @@ impl World {
     }
 
     fn read_soon(&mut self, id: NodeId, job: ReadJob) {
-        let delay = self.dice.between(20, MS) * self.machine(id).slow;
-        if self.dice.chance(50) {
+        let delay = self.rng.between(20, MS) * self.machine(id).slow;
+        if self.rng.chance(50) {
             self.read(id, job, delay);
         } else {
             self.local(id, delay, Local::Read(Box::new(job)));
@@ -66,18 +66,18 @@ impl World {
     }
 
     fn write_soon(&mut self, id: NodeId, mut job: WriteJob) {
-        let mutation = self.site.plan.mutation;
+        let mutation = self.sim.plan.mutation;
         job.fresh &= mutation != Some(Mutation::NoFreshMark);
         if mutation == Some(Mutation::AckBeforeCommit) {
-            self.report_done(id, 0, Job::Write(job.clone()).done(Outcome::Written(WriteOutcome::Held)));
+            self.report_done(id, 0, Job::Write(job.clone()).done(Outcome::Written(WriteOutcome::Stored)));
         }
-        self.twist(id, &mut job);
+        self.mutate_write(id, &mut job);
         self.machine(id).waiting.push(job);
         self.commit_soon(id);
     }
 
     pub(crate) fn commit_soon(&mut self, id: NodeId) {
-        let delay = self.dice.between(50, 3 * MS);
+        let delay = self.rng.between(50, 3 * MS);
         let machine = self.machine(id);
         if !machine.committing && !machine.waiting.is_empty() {
             machine.committing = true;
@@ -87,22 +87,22 @@ impl World {
     }
 
     pub(crate) fn commit(&mut self, id: NodeId) {
-        let mutation = self.site.plan.mutation;
+        let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);
         let group: Vec<WriteJob> = std::mem::take(&mut machine.waiting);
         machine.committing = false;
         let shadows = machine.state.shadowed();
         let before = self.rows_before(id, &group);
-        let (outcomes, _, trials) = replica::absorb_shadowed(self.machine(id).ports(), &group, &shadows);
+        let (outcomes, _, trials) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows);
         self.add_again(id, before);
-        trials.iter().for_each(rehearse);
+        trials.iter().for_each(run_shadow);
         let machine = self.machine(id);
         let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
-        self.check(|invariant, site| invariant.committed(site, id, &group));
-        let delay = self.dice.between(10, MS) * slow;
+        self.check(|invariant, sim| invariant.committed(sim, id, &group));
+        let delay = self.rng.between(10, MS) * slow;
         if mutation != Some(Mutation::AckBeforeCommit) {
             for (job, mut outcome) in group.into_iter().zip(outcomes) {
-                if let (Some(Mutation::OldName), WriteOutcome::Minted { counter }) = (mutation, &mut outcome) {
+                if let (Some(Mutation::OldName), WriteOutcome::DotAllocated { counter }) = (mutation, &mut outcome) {
                     *counter -= 1;
                 }
                 self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
@@ -114,21 +114,21 @@ impl World {
         self.commit_soon(id);
     }
 
-    fn ask_code(&mut self, id: NodeId, mut job: AskJob) {
-        self.twist_question(&mut job);
+    fn call_plugin(&mut self, id: NodeId, mut job: PluginJob) {
+        self.mutate_plugin_input(&mut job);
         let machine = self.machine(id);
-        let (told, slow) = (job.ask(&machine.rules, &machine.rules), machine.slow);
-        if let (Question::Merge(siblings), Told::Merge(Ok(merged))) = (&job.question, &told) {
+        let (output, slow) = (job.call(&machine.plugins, &machine.plugins), machine.slow);
+        if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) = (&job.input, &output) {
             let shadows = machine.state.shadowed();
-            Trial::by_value(&shadows, job.code, &job.key, siblings, merged).iter().for_each(rehearse);
+            Trial::by_value(&shadows, job.plugin, &job.key, siblings, merged).iter().for_each(run_shadow);
         }
-        let told = self.twist_answer(told);
-        let delay = self.dice.between(20, MS) * slow;
-        self.report_done(id, delay, Job::Ask(job).done(Outcome::Told(told)));
+        let output = self.mutate_plugin_output(output);
+        let delay = self.rng.between(20, MS) * slow;
+        self.report_done(id, delay, Job::Plugin(job).done(Outcome::Called(output)));
     }
 
     fn hint(&mut self, id: NodeId, mut job: HintJob) {
-        let mutation = self.site.plan.mutation;
+        let mutation = self.sim.plan.mutation;
         let fake = match (&mut job.work, mutation) {
             (HintWork::Keep(_, durability), Some(Mutation::HintNotSynced)) => {
                 *durability = Durability::Os;
@@ -145,7 +145,7 @@ impl World {
             hint::work(&machine.disk, &[HintJob { job: job.job, work }]);
         }
         let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
-        let delay = self.dice.between(20, MS) * slow;
+        let delay = self.rng.between(20, MS) * slow;
         self.report_done(id, delay, Job::Hint(job).done(Outcome::Hinted(outcome)));
         if stopped {
             self.die_soon(id, delay);
@@ -154,8 +154,8 @@ impl World {
 
     /// Runs a scrub job. Simulated commits are atomic, so the job never overlaps a commit.
     fn scrub(&mut self, id: NodeId, job: ScrubJob) {
-        let outcome = match (self.site.plan.mutation, &job.work) {
-            (Some(Mutation::NoScrub), ScrubWork::Look { .. }) => ScrubOutcome::Looked(Looked::default()),
+        let outcome = match (self.sim.plan.mutation, &job.work) {
+            (Some(Mutation::NoScrub), ScrubWork::Scan { .. }) => ScrubOutcome::Scanned(Scanned::default()),
             (_, work) => scrub::work(self.machine(id).ports(), work),
         };
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
@@ -163,12 +163,12 @@ impl World {
 
     /// Runs a move job. In runs with tombstone GC or two keyspaces, the deletion of a moved partition is often delayed.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
-        let slow = self.site.plan.workload == Kind::Graves || self.site.plan.neighbour;
+        let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
-        if drops && self.site.phase == Phase::Safety && self.dice.chance(70) {
+        if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
             // A longer delay gives the invariants time to catch a node that reports the deletion too early.
-            let longer = if self.site.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
-            let delay = self.dice.between(0, longer * self.site.plan.lasting_us);
+            let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
+            let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));
         }
         self.moves(id, job);
@@ -176,10 +176,10 @@ impl World {
 
     /// Runs a move job immediately. Simulated commits are atomic, so the job never overlaps a commit.
     pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
-        let keeps = self.site.plan.mutation == Some(Mutation::NothingDropped);
+        let keeps = self.sim.plan.mutation == Some(Mutation::NothingDropped);
         let outcome = match job.work {
             MoveWork::Drop { .. } if keeps => MoveOutcome::Dropped { records: 0, next: None },
-            MoveWork::Sweep { .. } if self.site.plan.mutation == Some(Mutation::DroppedKept) => {
+            MoveWork::Sweep { .. } if self.sim.plan.mutation == Some(Mutation::DroppedKept) => {
                 MoveOutcome::Swept { records: 0, next: None }
             }
             MoveWork::Survey if keeps => MoveOutcome::Surveyed(Vec::new()),

@@ -3,15 +3,15 @@
 //! The history records a page as one read of each key that the page covers, present or absent. All invariants about
 //! gets therefore also check pages.
 
-use crate::clients::Asked;
-use crate::dice::Dice;
-use crate::history::Act;
+use crate::clients::PendingRequest;
+use crate::history::Action;
 use crate::log::{KEYSPACE, PARTITION_BITS};
 use crate::mutation::Mutation;
 use crate::network::Frame;
 use crate::plan::{MS, Plan, part};
-use crate::site::Site;
-use crate::workloads::Kind;
+use crate::rng::Rng;
+use crate::sim_state::SimState;
+use crate::workloads::Workload;
 use crate::world::{Local, World};
 use bytes::Bytes;
 use mks_logic::coordinator::list::{Interval, ListOp};
@@ -36,13 +36,13 @@ const SORT_KEYS: u64 = 5;
 impl Plan {
     /// Enables range reads and scans in some seeds, with several sort keys for each partition key.
     pub(crate) fn lists(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::LISTS);
-        let fits = !self.once && !self.neighbour && self.workload != Kind::Graves;
-        if fits && dice.chance(LISTS_PERCENT) {
+        let mut rng = Rng::new(self.seed, part::LISTS);
+        let fits = !self.delete_once && !self.neighbour && self.workload != Workload::Tombstones;
+        if fits && rng.chance(LISTS_PERCENT) {
             self.lists = true;
-            self.keys = dice.between(4, 13);
-            self.limits.page_records_max = dice.pick(&[1, 2, 1_000]);
-            self.limits.page_bytes_max = dice.pick(&[1, 200, 1 << 20]);
+            self.keys = rng.between(4, 13);
+            self.limits.page_records_max = rng.pick(&[1, 2, 1_000]);
+            self.limits.page_bytes_max = rng.pick(&[1, 200, 1 << 20]);
         }
         self
     }
@@ -55,43 +55,48 @@ pub(crate) fn key(i: u64) -> Key {
 }
 
 /// Draws a range read or scan that replaces the read of `key`. Returns `None` if the read stays a get.
-pub(crate) fn invent(dice: &mut Dice, key: &Key) -> Option<Listing> {
-    if !dice.chance(PAGES_PERCENT) {
+pub(crate) fn generate(rng: &mut Rng, key: &Key) -> Option<Listing> {
+    if !rng.chance(PAGES_PERCENT) {
         return None;
     }
-    let (limit, scans) = (dice.pick(&[1, 2, 3, 1_000]), dice.chance(40));
+    let (limit, scans) = (rng.pick(&[1, 2, 3, 1_000]), rng.chance(40));
     let span = if scans {
         Span::of_partition(key.keyspace, key.place(PARTITION_BITS).partition)
     } else {
-        let (one, other) = (dice.below(SORT_KEYS + 1).to_string(), dice.below(SORT_KEYS + 1).to_string());
-        let to = dice.chance(50).then(|| one.as_bytes().max(other.as_bytes()));
-        let from = if dice.chance(50) { &b""[..] } else { one.as_bytes().min(other.as_bytes()) };
-        Span { reverse: dice.chance(50), ..Span::of_sort_keys(key, PARTITION_BITS, from, to) }
+        let (one, other) = (rng.below(SORT_KEYS + 1).to_string(), rng.below(SORT_KEYS + 1).to_string());
+        let to = rng.chance(50).then(|| one.as_bytes().max(other.as_bytes()));
+        let from = if rng.chance(50) { &b""[..] } else { one.as_bytes().min(other.as_bytes()) };
+        Span { reverse: rng.chance(50), ..Span::of_sort_keys(key, PARTITION_BITS, from, to) }
     };
     Some(Listing { span, show: Show::Values, limit, scans })
 }
 
 /// Returns one read action for each key in the requested range.
-pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Act)> {
-    let within = |(_, key): &(usize, &Key)| listing.span.holds(&key.engine_key(PARTITION_BITS));
-    keys.iter().enumerate().filter(within).map(|(at, _)| (at, Act::Read(Vec::new()))).collect()
+pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Action)> {
+    let within = |(_, key): &(usize, &Key)| listing.span.contains(&key.engine_key(PARTITION_BITS));
+    keys.iter().enumerate().filter(within).map(|(at, _)| (at, Action::Read(Vec::new()))).collect()
 }
 
 /// Splits a page into one reply for each key that it covers, with the index of that read in the history.
-pub(crate) fn answers(asked: &Asked, listing: &Listing, reply: &Reply, site: &Site) -> Vec<(usize, Reply)> {
+pub(crate) fn answers(
+    pending: &PendingRequest,
+    listing: &Listing,
+    reply: &Reply,
+    sim: &SimState,
+) -> Vec<(usize, Reply)> {
     let Ok(Answer::Listed { found, rest, .. }) = reply else {
-        return asked.events.iter().map(|at| (*at, reply.clone())).collect();
+        return pending.events.iter().map(|at| (*at, reply.clone())).collect();
     };
     let read = rest.as_ref().map_or_else(|| listing.span.clone(), |rest| listing.span.split(rest).0);
-    let causal = site.plan.workload.is_causal();
+    let causal = sim.plan.workload.is_causal();
     let answer = |at: &usize| {
-        let key = &site.keys[site.history.events[*at].key];
-        if !read.holds(&key.engine_key(PARTITION_BITS)) {
+        let key = &sim.keys[sim.history.events[*at].key];
+        if !read.contains(&key.engine_key(PARTITION_BITS)) {
             return None;
         }
         let shown = found.iter().find(|found| found.key == *key);
         let versions: Vec<Version> = shown.map(|found| found.versions.clone()).unwrap_or_default();
-        let answer = if site.plan.workload.is_typed() {
+        let answer = if sim.plan.workload.is_typed() {
             Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()) }
         } else {
             // A page has no context for absent keys, so the next write of such a key needs a get first.
@@ -100,13 +105,13 @@ pub(crate) fn answers(asked: &Asked, listing: &Listing, reply: &Reply, site: &Si
         };
         Some((*at, Ok(answer)))
     };
-    asked.events.iter().filter_map(answer).collect()
+    pending.events.iter().filter_map(answer).collect()
 }
 
 impl World {
     pub(crate) fn list_soon(&mut self, id: NodeId, job: ListJob) {
-        let delay = self.dice.between(20, MS) * self.machine(id).slow;
-        if self.dice.chance(50) {
+        let delay = self.rng.between(20, MS) * self.machine(id).slow;
+        if self.rng.chance(50) {
             self.list(id, job, delay);
         } else {
             self.local(id, delay, Local::List(Box::new(job)));
@@ -117,19 +122,19 @@ impl World {
         let ask = job.ask.clone();
         let mut done = Job::List(job).run(self.machine(id).ports());
         if let Outcome::Listed(PageOutcome::Page(page)) = &mut done.outcome {
-            self.twist_page(&ask, page);
+            self.mutate_page(&ask, page);
         }
         self.report_done(id, delay, done);
     }
 
     /// Applies the deliberate bugs that change a page.
-    fn twist_page(&self, ask: &PageAsk, page: &mut Page) {
-        match self.site.plan.mutation {
+    fn mutate_page(&self, ask: &PageAsk, page: &mut Page) {
+        match self.sim.plan.mutation {
             Some(Mutation::RangeShort) => page.stop = None,
             Some(Mutation::RangeNoTombstones) => {
                 page.rows.retain(|row| !row.record.versions().iter().all(Version::is_tombstone));
             }
-            Some(Mutation::RangeUnsummed) if !ask.known.is_empty() => {
+            Some(Mutation::RangeNoDigests) if !ask.known.is_empty() => {
                 page.rows.clear();
                 page.missing.clear();
             }
@@ -143,27 +148,27 @@ impl World {
 
     /// Drops messages that an older release cannot decode, and answers scans for [`Mutation::ScanOldOwner`]. Returns
     /// true if the message must not be delivered.
-    pub(crate) fn answers_page(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
+    pub(crate) fn intercept_list(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
             Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),
             _ => false,
         };
-        if self.site.machine(to).level == 0 {
+        if self.sim.machine(to).level == 0 {
             return matches!(message, Message::List { .. } | Message::Listed { .. }) || forwards(message);
         }
-        let (Message::Forward { tag, request, .. }, Some(Mutation::ScanOldOwner)) = (message, self.site.plan.mutation)
+        let (Message::Forward { tag, request, .. }, Some(Mutation::ScanOldOwner)) = (message, self.sim.plan.mutation)
         else {
             return false;
         };
         let Operation::List(listing) = &request.operation else { return false };
         // The forwarding node reads its own disk instead, which may have data from when the node was an owner.
-        let machine = self.site.machine(from);
+        let machine = self.sim.machine(from);
         let policy = machine.state.keyspaces[&listing.span.keyspace].policy();
         let mut op = ListOp::new(listing.clone(), vec![from], (1, Spread::default()), policy).within(1 << 20, 1_000);
         for (owner, ask) in op.unanswered() {
             op.answered(owner, replica::read_page(machine.ports(), &ask).0);
         }
-        let Interval { found, stop, .. } = op.interval(&machine.rules, machine.now(self.site.now_us).wall_ms);
+        let Interval { found, stop, .. } = op.interval(&machine.plugins, machine.now(self.sim.now_us).wall_ms);
         let Some(answer) = op.take(found, stop) else { return false };
         let answer = Message::Forwarded { tag: *tag, reply: Ok(answer) };
         self.send(to, from, Frame::Message(Box::new(answer)));

@@ -4,12 +4,12 @@
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::plan::{MS, Plan};
-use crate::rules::{JOIN_CODE, KEEP_CODE, LWW_CODE, RIVAL_CODE, UNION_CODE, rebuilt};
-use crate::site::Phase;
-use crate::types::{COUNTER_CODE, SET_CODE};
-use crate::workloads::Kind;
+use crate::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_PLUGIN, other_version};
+use crate::sim_state::Phase;
+use crate::types::{COUNTER_PLUGIN, SET_PLUGIN};
+use crate::workloads::Workload;
 use crate::world::{Event, World};
-use mks_logic::cluster::{Addresses, Entry, Keyspace, LEVEL, Openings, State, Wish};
+use mks_logic::cluster::{Addresses, BootIds, ChangeRequest, Entry, Keyspace, LEVEL, State};
 use mks_logic::model::id::{Incarnation, KeyspaceId, NodeId};
 use mks_logic::node::Node;
 use mks_logic::port::{ResolverHash, Role};
@@ -39,21 +39,21 @@ pub struct Log {
     /// The log has no majority until this time.
     pub stalled_until: u64,
     /// The leader's next proposal is already scheduled.
-    pub leads: bool,
+    pub lead_scheduled: bool,
 }
 
 impl Log {
     /// The hash of the plugin of [`KEYSPACE`].
     #[must_use]
-    pub fn code(&self) -> ResolverHash {
-        self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NOBODY, |keyspace| keyspace.resolver_hash)
+    pub fn plugin(&self) -> ResolverHash {
+        self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NONE, |keyspace| keyspace.resolver_hash)
     }
 
     /// Returns the entry that switches [`KEYSPACE`] to the other version of its plugin.
     #[must_use]
     pub fn upgrade(&self) -> Entry {
         let mut keyspace = self.state.keyspaces[&KEYSPACE].clone();
-        keyspace.resolver_hash = rebuilt(keyspace.resolver_hash);
+        keyspace.resolver_hash = other_version(keyspace.resolver_hash);
         if let Some((name, version)) = keyspace.resolver.split_once('@') {
             keyspace.resolver =
                 format!("{name}@{}", if version == FIRST_VERSION { NEXT_VERSION } else { FIRST_VERSION });
@@ -64,24 +64,24 @@ impl Log {
 
 /// Returns the entry with which a process joins or rejoins the cluster.
 #[must_use]
-pub fn open(node: NodeId, opening: u128) -> Entry {
+pub fn open(node: NodeId, boot_id: u128) -> Entry {
     let at = |port: u64| format!("node-{}.test:{port}", node.0);
     let addresses = Addresses { client: at(1), peer: at(2), http: at(3) };
     Entry::Open {
         node,
         directory: u128::from(node.0),
-        opening,
+        boot_id,
         addresses,
         zone: String::new(),
         weight: 100,
-        openings: Openings::default(),
+        boot_ids: BootIds::default(),
     }
 }
 
 /// Returns the entry that starts or stops the shadow plugin on [`KEYSPACE`].
 #[must_use]
 pub fn shadow(on: bool) -> Entry {
-    Entry::ShadowPlugin { plugin: RIVAL_CODE, keyspace: KEYSPACE_NAME.into(), on }
+    Entry::ShadowPlugin { plugin: SHADOW_PLUGIN, keyspace: KEYSPACE_NAME.into(), on }
 }
 
 /// Caches formed clusters by their number of nodes, because solving a ring takes longer than many runs do.
@@ -97,7 +97,7 @@ pub fn form(nodes: u64) -> State {
     let mut apply = |entry: &Entry| state.apply(entry).map(drop).expect("a cluster can be formed");
     let resolver = "lww".to_string();
     let expect = nodes as u32;
-    apply(&Entry::Found { cluster: 1, partition_bits: PARTITION_BITS, expect, resolver, resolver_hash: LWW_CODE });
+    apply(&Entry::Found { cluster: 1, partition_bits: PARTITION_BITS, expect, resolver, resolver_hash: LWW_PLUGIN });
     for node in 1..=nodes {
         apply(&open(NodeId(node), u128::from(node)));
     }
@@ -115,26 +115,26 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     let (n, r, w) = plan.quorums;
     let causal = plan.workload.is_causal();
     let (resolver, resolver_hash) = match plan.workload {
-        Kind::Counts => ("counter", COUNTER_CODE),
-        Kind::Additions => ("set", SET_CODE),
-        Kind::Unions => ("union", UNION_CODE),
-        Kind::Joins => ("join", JOIN_CODE),
-        _ if causal => ("keep-siblings", KEEP_CODE),
-        _ => ("lww", LWW_CODE),
+        Workload::Counts => ("counter", COUNTER_PLUGIN),
+        Workload::Additions => ("set", SET_PLUGIN),
+        Workload::Unions => ("union", UNION_PLUGIN),
+        Workload::Joins => ("join", JOIN_PLUGIN),
+        _ if causal => ("keep-siblings", KEEP_PLUGIN),
+        _ => ("lww", LWW_PLUGIN),
     };
     let role = match plan.workload {
         kind if kind.is_typed() => Role::DataType,
-        kind if kind.is_joined() => Role::Settler,
-        kind if kind.is_merged() => Role::Merger,
+        kind if kind.is_joined() => Role::WriteMerger,
+        kind if kind.is_merged() => Role::ReadMerger,
         _ => Role::Resolver,
     };
     let uploaded = plan.faults.has(Fault::Quarantine);
     let name = resolver;
     let resolver = if uploaded { format!("{name}@{FIRST_VERSION}") } else { name.to_string() };
     if uploaded {
-        let next = (rebuilt(resolver_hash), name, NEXT_VERSION);
+        let next = (other_version(resolver_hash), name, NEXT_VERSION);
         for (plugin, name, version) in
-            [(resolver_hash, name, FIRST_VERSION), next, (RIVAL_CODE, "rival", FIRST_VERSION)]
+            [(resolver_hash, name, FIRST_VERSION), next, (SHADOW_PLUGIN, "rival", FIRST_VERSION)]
         {
             let (node, name, version, bytes) = (NodeId(1), name.to_string(), version.to_string(), 1);
             let install = Entry::InstallPlugin { plugin, node, name, version, bytes, role };
@@ -178,111 +178,111 @@ fn step(state: &State) -> (u64, bool, bool) {
 
 impl World {
     pub(crate) fn propose(&mut self, entry: Entry) {
-        let delay = self.node_dice.between(100, self.site.plan.lag_us);
+        let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
     /// Often delays the epoch log for a random set of nodes, both owners and coordinators. Called when a membership
     /// change or the move of a partition enters its next phase.
-    fn deafen(&mut self) {
-        if self.site.phase != Phase::Safety {
+    fn lag_random_nodes(&mut self) {
+        if self.sim.phase != Phase::Safety {
             return;
         }
-        let (machines, lasting) = (self.site.plan.machines(), self.site.plan.lasting_us);
-        let dice = &mut self.fault_dice[Fault::Members as usize];
-        if !dice.chance(60) {
+        let (machines, lasting) = (self.sim.plan.machines(), self.sim.plan.lasting_us);
+        let rng = &mut self.fault_rngs[Fault::Members as usize];
+        if !rng.chance(60) {
             return;
         }
-        let (lasts, who) = (dice.between(lasting / 4, 2 * lasting), dice.draw());
-        let until = self.site.now_us + lasts;
+        let (lasts, who) = (rng.between(lasting / 4, 2 * lasting), rng.draw());
+        let until = self.sim.now_us + lasts;
         for id in (1..=machines).filter(|id| who >> id & 1 == 1).map(NodeId) {
             let machine = self.machine(id);
-            machine.deaf_until = machine.deaf_until.max(until);
+            machine.log_lag_until = machine.log_lag_until.max(until);
         }
     }
 
     /// Schedules the leader's next proposal after a random delay, if an entry is due.
-    fn lead(&mut self) {
-        let state = &self.site.log.state;
-        if !self.site.log.leads && state.has_due() {
-            self.site.log.leads = true;
-            let delay = self.node_dice.between(100, self.site.plan.lag_us);
+    fn schedule_lead(&mut self) {
+        let state = &self.sim.log.state;
+        if !self.sim.log.lead_scheduled && state.has_due() {
+            self.sim.log.lead_scheduled = true;
+            let delay = self.node_rng.between(100, self.sim.plan.lag_us);
             self.schedule(delay, Event::Lead);
         }
     }
 
-    pub(crate) fn led(&mut self) {
-        self.site.log.leads = false;
-        if let Some(entry) = self.site.log.state.due() {
+    pub(crate) fn propose_due(&mut self) {
+        self.sim.log.lead_scheduled = false;
+        if let Some(entry) = self.sim.log.state.due() {
             self.propose(entry);
         }
     }
 
     pub(crate) fn append(&mut self, entry: Entry) {
-        if matches!(entry, Entry::QuarantinePlugin { .. }) && self.site.phase != Phase::Safety {
+        if matches!(entry, Entry::QuarantinePlugin { .. }) && self.sim.phase != Phase::Safety {
             return;
         }
-        let wait = self.site.log.stalled_until.saturating_sub(self.site.now_us);
+        let wait = self.sim.log.stalled_until.saturating_sub(self.sim.now_us);
         if wait > 0 {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
         // Drop the proposal of a process that crashed while the log had no majority.
-        if let (true, Entry::Open { node, opening, .. }) = (self.site.log.stalled_until > 0, &entry)
-            && self.machine(*node).opening != *opening
+        if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
+            && self.machine(*node).boot_id != *boot_id
         {
             return;
         }
         self.note(|| format!("LOG {entry:?}"));
-        let was = step(&self.site.log.state);
-        let accepted = Arc::make_mut(&mut self.site.log.state).apply(&entry).is_ok();
-        let copies = [KEYSPACE, NEIGHBOUR].into_iter().filter_map(|id| self.site.log.state.copies(id));
+        let was = step(&self.sim.log.state);
+        let accepted = Arc::make_mut(&mut self.sim.log.state).apply(&entry).is_ok();
+        let copies = [KEYSPACE, NEIGHBOUR].into_iter().filter_map(|id| self.sim.log.state.copies(id));
         let now = copies.flat_map(|(now, next)| [now.w, next.w]);
-        self.site.w_least = now.chain([self.site.w_least]).min().unwrap_or_default();
-        let wish = if let Entry::Change { wish, .. } = &entry { Some(wish) } else { None };
-        if let Some(Wish::Leave { node, dead: true } | Wish::Replace { gone: node, .. }) = wish {
-            self.site.buried &= accepted;
+        self.sim.w_min = now.chain([self.sim.w_min]).min().unwrap_or_default();
+        let request = if let Entry::Change { request, .. } = &entry { Some(request) } else { None };
+        if let Some(ChangeRequest::Leave { node, dead: true } | ChangeRequest::Replace { gone: node, .. }) = request {
+            self.sim.node_lost &= accepted;
             // 30 % of the nodes that are declared dead keep running.
-            if accepted && self.site.plan.away_us == 0 && self.node_dice.chance(70) {
+            if accepted && self.sim.plan.away_us == 0 && self.node_rng.chance(70) {
                 self.retire(*node);
             }
         }
         if matches!(entry, Entry::DropKeyspace { .. }) {
             self.free_name_early();
         }
-        self.site.log.entries.push(entry);
-        let state = Arc::clone(&self.site.log.state);
-        self.site.log.states.push(state);
-        self.lead();
-        let holds = matches!(self.site.log.entries.last(), Some(Entry::Hold { .. }));
-        if was != step(&self.site.log.state) || accepted && holds {
-            self.deafen();
+        self.sim.log.entries.push(entry);
+        let state = Arc::clone(&self.sim.log.state);
+        self.sim.log.states.push(state);
+        self.schedule_lead();
+        let holds = matches!(self.sim.log.entries.last(), Some(Entry::Hold { .. }));
+        if was != step(&self.sim.log.state) || accepted && holds {
+            self.lag_random_nodes();
         }
-        let upto = self.site.log.entries.len();
-        for node in (1..=self.site.plan.machines()).map(NodeId) {
-            let behind_us = self.site.plan.behind_us;
+        let upto = self.sim.log.entries.len();
+        for node in (1..=self.sim.plan.machines()).map(NodeId) {
+            let behind_us = self.sim.plan.behind_us;
             let behind =
-                if node == NodeId(1) && behind_us > 0 { self.node_dice.between(behind_us / 2, behind_us) } else { 0 };
-            let delay = self.node_dice.between(100, self.site.plan.lag_us) + behind;
+                if node == NodeId(1) && behind_us > 0 { self.node_rng.between(behind_us / 2, behind_us) } else { 0 };
+            let delay = self.node_rng.between(100, self.sim.plan.lag_us) + behind;
             self.schedule(delay, Event::Deliver { node, upto });
         }
     }
 
     /// Applies the entries of the epoch log before the index `upto` on a node.
     pub(crate) fn deliver(&mut self, id: NodeId, upto: usize) {
-        let (now_us, mutation) = (self.site.now_us, self.site.plan.mutation);
+        let (now_us, mutation) = (self.sim.now_us, self.sim.plan.mutation);
         let machine = self.machine(id);
         if machine.node.is_none() {
             return;
         }
-        if machine.deaf_until > now_us {
-            let after = machine.deaf_until - now_us;
+        if machine.log_lag_until > now_us {
+            let after = machine.log_lag_until - now_us;
             self.schedule(after, Event::Deliver { node: id, upto });
             return;
         }
         for at in machine.applied..upto {
-            let entry = self.site.log.entries[at].clone();
-            let then = Arc::clone(&self.site.log.states[at]);
+            let entry = self.sim.log.entries[at].clone();
+            let then = Arc::clone(&self.sim.log.states[at]);
             let gap = mutation == Some(Mutation::LogGap) && id == NodeId(1) && at % 3 == 1;
             let machine = self.machine(id);
             let fsyncs = machine.disk.fsyncs();
@@ -297,29 +297,29 @@ impl World {
                 let _ = Arc::make_mut(&mut machine.state).apply(&entry);
             }
             machine.applied = at + 1;
-            self.learn(id);
+            self.publish_state(id);
         }
     }
 
     /// Passes a machine's latest cluster state to its node. Stops the process if it is fenced or removed.
-    pub(crate) fn learn(&mut self, id: NodeId) {
-        self.learn_rights(id);
-        self.check(|invariant, site| invariant.learned(site, id));
-        let machine = self.site.machine(id);
+    pub(crate) fn publish_state(&mut self, id: NodeId) {
+        self.update_rights(id);
+        self.check(|invariant, sim| invariant.applied(sim, id));
+        let machine = self.sim.machine(id);
         let mut state = Arc::clone(&machine.state);
         self.copy_at_once(&mut state);
         self.fork(id, &mut state);
-        if self.site.plan.mutation == Some(Mutation::SameIncarnation)
-            && state.members.get(&id).is_some_and(|m| m.opening == machine.opening)
+        if self.sim.plan.mutation == Some(Mutation::SameIncarnation)
+            && state.members.get(&id).is_some_and(|m| m.boot_id == machine.boot_id)
             && let Some(member) = Arc::make_mut(&mut state).members.get_mut(&id)
         {
             member.incarnation = Incarnation(1);
         }
-        machine.sums.learn(self.site.copies_known(&state));
+        machine.digests.set_replication(self.sim.copies_known(&state));
         self.step(id, Input::Cluster(state));
         self.purge_early(id);
         self.rid_early(id);
-        let machine = self.site.machine(id);
+        let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
             // The `Open` entry of an earlier process was committed late and fenced this process, which must restart.

@@ -1,16 +1,16 @@
 //! A simulated machine with its process, disk and clocks. Also crashes and restarts the process.
 
+use crate::digests::SharedDigests;
 use crate::disk::Disk;
 use crate::log;
 use crate::mutation::Mutation;
 use crate::plan::MS;
-use crate::rules::Rules;
-use crate::sums::Sums;
+use crate::plugins::MockPlugins;
 use crate::world::{Event, World};
 use bytes::Bytes;
 use mks_logic::cluster::access::Access;
 use mks_logic::cluster::{LEVEL, State};
-use mks_logic::index::dots::Mints;
+use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::model::time::Now;
 use mks_logic::node::{Node, NodeOptions};
@@ -19,7 +19,7 @@ use mks_logic::replica::{Ports, scrub};
 use std::sync::Arc;
 
 /// Unix time at the start of every run.
-pub const BIRTH_MS: u64 = 1_800_000_000_000;
+pub const START_MS: u64 = 1_800_000_000_000;
 
 #[derive(Debug)]
 pub struct Machine {
@@ -29,20 +29,20 @@ pub struct Machine {
     /// The machine is an unused spare, or is switched off permanently.
     pub gone: bool,
     /// Identifies the current process. Each start draws a new boot id.
-    pub opening: u128,
+    pub boot_id: u128,
     /// The highest feature level that the machine's release supports.
     pub level: u32,
     /// The users and rights that the process enforces.
     pub enforced: Access,
     pub disk: Disk,
     /// The anti-entropy digests in the memory of the process.
-    pub sums: Sums,
+    pub digests: SharedDigests,
     /// Restored records that anti-entropy has not compared yet. They are read from the disk and passed to the next
     /// process.
-    pub unsure: Vec<Key>,
-    pub mints: Mints,
+    pub unverified: Vec<Key>,
+    pub dots: DotAllocator,
     /// The resolvers and data types of the node.
-    pub rules: Rules,
+    pub plugins: MockPlugins,
     /// The cluster state that this machine has applied.
     pub state: Arc<State>,
     /// The number of entries of the epoch log that `state` contains.
@@ -51,13 +51,13 @@ pub struct Machine {
     /// rolls back to the oldest value that was replaced since the last fsync.
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// The machine receives no entries of the epoch log before this time.
-    pub deaf_until: u64,
+    pub log_lag_until: u64,
     /// Writes that wait for the next group commit.
     pub waiting: Vec<WriteJob>,
     /// The data type operations that were submitted to the disk. Only [`Mutation::ApplyAgain`] uses them.
-    pub done: Vec<Bytes>,
+    pub operations: Vec<Bytes>,
     /// The epoch up to which [`Mutation::PurgeEarly`] has purged tombstones.
-    pub early: Epoch,
+    pub purged_early: Epoch,
     /// A group commit is scheduled.
     pub committing: bool,
     /// The process is about to crash, and sends no more frames.
@@ -75,7 +75,7 @@ pub struct Machine {
     /// How much faster than true time the clocks run, in parts per million.
     pub drift: i64,
     /// The time that the simulator skipped. Drift does not apply to this time.
-    pub leaped_us: u64,
+    pub skipped_us: u64,
     /// The true time of the node's next tick; `u64::MAX` if the node needs no tick.
     pub wake_us: u64,
 }
@@ -88,21 +88,21 @@ impl Machine {
             id,
             node: None,
             gone: false,
-            opening: u128::from(id.0),
+            boot_id: u128::from(id.0),
             level: LEVEL,
             enforced: Access::default(),
             disk: Disk::default(),
-            sums: Sums::default(),
-            unsure: Vec::new(),
-            mints: Mints::default(),
-            rules: Rules::Work,
+            digests: SharedDigests::default(),
+            unverified: Vec::new(),
+            dots: DotAllocator::default(),
+            plugins: MockPlugins::Healthy,
             state,
             applied,
             unsynced: Vec::new(),
-            deaf_until: 0,
+            log_lag_until: 0,
             waiting: Vec::new(),
-            done: Vec::new(),
-            early: Epoch(0),
+            operations: Vec::new(),
+            purged_early: Epoch(0),
             committing: false,
             dying: false,
             slow: 1,
@@ -111,7 +111,7 @@ impl Machine {
             ahead_ms: 0,
             was_ahead: false,
             drift: 0,
-            leaped_us: 0,
+            skipped_us: 0,
             wake_us: u64::MAX,
         }
     }
@@ -119,18 +119,18 @@ impl Machine {
     /// The machine's clocks at a true time. The monotonic clocks of different machines have different origins.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
-        let ran_us = true_us.saturating_sub(self.leaped_us);
+        let ran_us = true_us.saturating_sub(self.skipped_us);
         let own_us = true_us.saturating_add_signed(ran_us as i64 * self.drift / 1_000_000);
-        let wall_ms = (BIRTH_MS + self.ahead_ms + own_us / MS).saturating_add_signed(self.skew_ms);
+        let wall_ms = (START_MS + self.ahead_ms + own_us / MS).saturating_add_signed(self.skew_ms);
         Now { mono_us: self.zero() + own_us, wall_ms }
     }
 
     /// The earliest true time at which the machine's monotonic clock reaches `mono_us`.
     #[must_use]
     pub fn when(&self, mono_us: u64) -> u64 {
-        let own_us = mono_us.saturating_sub(self.zero()).saturating_sub(self.leaped_us);
+        let own_us = mono_us.saturating_sub(self.zero()).saturating_sub(self.skipped_us);
         let rate = 1_000_000u64.saturating_add_signed(self.drift);
-        let mut true_us = (self.leaped_us + own_us * 1_000_000 / rate.max(1)).saturating_sub(2);
+        let mut true_us = (self.skipped_us + own_us * 1_000_000 / rate.max(1)).saturating_sub(2);
         while self.now(true_us).mono_us < mono_us {
             true_us += 1;
         }
@@ -147,11 +147,11 @@ impl Machine {
         let partition_bits = self.state.partition_bits;
         Ports {
             store: &self.disk,
-            outlines: &self.disk,
-            digests: &self.sums,
-            mints: &self.mints,
-            resolve: &self.rules,
-            types: &self.rules,
+            meta_cache: &self.disk,
+            digests: &self.digests,
+            dots: &self.dots,
+            resolve: &self.plugins,
+            types: &self.plugins,
             partition_bits,
         }
     }
@@ -162,7 +162,7 @@ impl World {
     /// writes.
     pub(crate) fn crash(&mut self, id: NodeId, power: bool, lasts: u64) {
         self.note(|| format!("{id} dies{}", if power { " without power" } else { "" }));
-        let remembers = self.site.plan.mutation == Some(Mutation::StaleOutline);
+        let keeps_cache = self.sim.plan.mutation == Some(Mutation::StaleMetadata);
         let machine = self.machine(id);
         machine.dying = false;
         if machine.node.take().is_none() {
@@ -182,17 +182,17 @@ impl World {
             machine.unsynced.clear();
         }
         machine.disk.open();
-        machine.mints = Mints::default();
-        if !remembers {
-            machine.disk.forget();
+        machine.dots = DotAllocator::default();
+        if !keeps_cache {
+            machine.disk.drop_cache();
         }
-        for other in (1..=self.site.plan.machines()).map(NodeId).filter(|other| *other != id) {
+        for other in (1..=self.sim.plan.machines()).map(NodeId).filter(|other| *other != id) {
             let stream = self.net.stream(id, other);
             stream.connected = false;
             stream.held.clear();
             self.break_stream(other, id);
         }
-        for client in self.clients.lost(id) {
+        for client in self.clients.on_crash(id) {
             self.schedule(MS, Event::Client(client));
         }
         self.schedule(lasts, Event::Start { node: id });
@@ -209,31 +209,32 @@ impl World {
         if self.machine(id).node.is_some() || self.machine(id).gone {
             return;
         }
-        if !self.open_sums(id) {
+        if !self.open_digests(id) {
             // A process that cannot read its disk exits and is restarted.
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
         // The boot id must be random: the node derives its message tags from it, and replies to the previous process
         // may still arrive.
-        let opening = u128::from(self.node_dice.draw()) << 64 | u128::from(self.node_dice.draw());
-        self.machine(id).opening = opening;
+        let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
+        self.machine(id).boot_id = boot_id;
         self.open(id);
         // The node starts from its stored state, receives the remaining entries, and is then granted an incarnation.
-        let upto = self.site.log.entries.len();
-        let delay = self.node_dice.between(100, self.site.plan.lag_us);
+        let upto = self.sim.log.entries.len();
+        let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
-        self.propose(log::open(id, opening));
+        self.propose(log::open(id, boot_id));
     }
 
     /// Loads the digests and the unverified records from the disk. Returns false if the disk fails.
-    pub(crate) fn open_sums(&mut self, id: NodeId) -> bool {
-        let keyspaces = self.site.copies_known(&self.site.machine(id).state);
+    pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
+        let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);
-        let opened = Sums::open(&machine.disk, keyspaces).and_then(|sums| Ok((sums, scrub::unsure(&machine.disk)?)));
+        let opened = SharedDigests::open(&machine.disk, keyspaces)
+            .and_then(|digests| Ok((digests, scrub::unsure(&machine.disk)?)));
         match opened {
-            Ok((sums, unsure)) => {
-                (machine.sums, machine.unsure) = (sums, unsure);
+            Ok((digests, unsure)) => {
+                (machine.digests, machine.unverified) = (digests, unsure);
                 true
             }
             Err(error) => {
@@ -244,16 +245,16 @@ impl World {
     }
 
     pub(crate) fn open(&mut self, id: NodeId) {
-        let (limits, gossip) = (self.site.plan.limits.clone(), self.site.plan.gossip);
-        let seed = self.node_dice.draw();
+        let (limits, gossip) = (self.sim.plan.limits.clone(), self.sim.plan.gossip);
+        let seed = self.node_rng.draw();
         let machine = self.machine(id);
-        let (opening, unsure) = (machine.opening, std::mem::take(&mut machine.unsure));
-        machine.node = Some(Node::new(NodeOptions { me: id, opening, limits, gossip, seed, unsure }));
-        self.note(|| format!("{id} starts as {opening}"));
-        self.learn(id);
-        for to in (1..=self.site.plan.machines()).map(NodeId).filter(|other| *other != id) {
+        let (boot_id, unverified) = (machine.boot_id, std::mem::take(&mut machine.unverified));
+        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, unverified }));
+        self.note(|| format!("{id} starts as {boot_id}"));
+        self.publish_state(id);
+        for to in (1..=self.sim.plan.machines()).map(NodeId).filter(|other| *other != id) {
             self.net.stream(id, to).breaking = false;
-            let delay = self.node_dice.between(MS, 10 * MS);
+            let delay = self.node_rng.between(MS, 10 * MS);
             self.schedule(delay, Event::Connect { from: id, to });
         }
     }

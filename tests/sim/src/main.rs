@@ -3,9 +3,9 @@
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use mks_tests_sim::fault::Fault;
 use mks_tests_sim::mutation::Mutation;
-use mks_tests_sim::plan::{Cuts, Plan};
+use mks_tests_sim::plan::{Plan, Reduction};
 use mks_tests_sim::run::{Report, Violation, run, shrink};
-use mks_tests_sim::trace::Keep;
+use mks_tests_sim::trace::Retention;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -31,7 +31,7 @@ struct Options {
     seed: Option<u64>,
     minutes: Option<f64>,
     jobs: Option<usize>,
-    cuts: Cuts,
+    reduction: Reduction,
     mutation: Option<Mutation>,
     workload: Option<String>,
     trace: bool,
@@ -62,9 +62,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--seed" => options.seed = Some(number()?),
             "--jobs" => options.jobs = Some(number()?.max(1) as usize),
             "--minutes" => options.minutes = Some(value.parse().map_err(|error| format!("{word} {value:?}: {error}"))?),
-            "--nodes" => options.cuts.nodes = Some(number()?),
-            "--operations" => options.cuts.operations = Some(number()?),
-            "--without" => options.cuts.without = value.parse()?,
+            "--nodes" => options.reduction.nodes = Some(number()?),
+            "--operations" => options.reduction.operations = Some(number()?),
+            "--without" => options.reduction.without = value.parse()?,
             "--workload" => options.workload = Some(value),
             "--mutation" => {
                 let known = Mutation::ALL.iter().find(|mutation| mutation.name() == value);
@@ -93,10 +93,10 @@ fn main() -> ExitCode {
 }
 
 fn plan(seed: u64, options: &Options) -> Plan {
-    Plan { mutation: options.mutation, ..whole(seed, options).cut(&options.cuts) }
+    Plan { mutation: options.mutation, ..full_plan(seed, options).reduce(&options.reduction) }
 }
 
-fn whole(seed: u64, options: &Options) -> Plan {
+fn full_plan(seed: u64, options: &Options) -> Plan {
     match (options.measure, options.month) {
         (true, _) => Plan::measured(seed),
         (_, true) => Plan::month(seed),
@@ -108,7 +108,7 @@ fn whole(seed: u64, options: &Options) -> Plan {
 fn digests(options: &Options) -> ExitCode {
     let from = options.from.unwrap_or(0);
     for seed in from..from + options.seeds.unwrap_or(200) {
-        let outcome = run(&plan(seed, options), Keep::Nothing);
+        let outcome = run(&plan(seed, options), Retention::Nothing);
         let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one(&outcome.history);
         println!("{seed} {digest:016x} {} steps {} us", outcome.report.steps, outcome.report.simulated_us);
     }
@@ -120,7 +120,7 @@ fn one(options: &Options) -> ExitCode {
     let plan = plan(options.seed.unwrap_or_default(), options);
     println!("{plan}");
     let kept = if options.trace { usize::MAX } else { LINES_SHOWN };
-    let outcome = run(&plan, Keep::Lines(kept));
+    let outcome = run(&plan, Retention::Lines(kept));
     if options.trace || outcome.violation.is_some() {
         outcome.lines.iter().for_each(|line| println!("{line}"));
     }
@@ -158,7 +158,7 @@ fn many(options: &Options) -> ExitCode {
                     if options.workload.as_ref().is_some_and(|wanted| wanted != plan.workload.name()) {
                         continue;
                     }
-                    let outcome = run(&plan, Keep::Nothing);
+                    let outcome = run(&plan, Retention::Nothing);
                     if let Ok(mut total) = total.lock() {
                         total.add(&outcome.report);
                         progress(&bar, &total, begin, end, options.minutes);
@@ -235,12 +235,12 @@ fn summary(total: &Report, cpu: Duration) {
 /// Shrinks a failing run, and prints its trace and the command that reproduces it.
 fn explain(plan: &Plan, violation: &Violation, options: &Options) {
     println!("VIOLATION of {} by {plan}\n  {}", violation.invariant, violation.text);
-    let whole = Plan { mutation: plan.mutation, ..whole(plan.seed, options) };
-    let cuts = shrink(&whole, &options.cuts);
-    let small = whole.clone().cut(&cuts);
-    let outcome = run(&small, Keep::Lines(LINES_SHOWN));
+    let full = Plan { mutation: plan.mutation, ..full_plan(plan.seed, options) };
+    let reduction = shrink(&full, &options.reduction);
+    let small = full.clone().reduce(&reduction);
+    let outcome = run(&small, Retention::Lines(LINES_SHOWN));
     println!("smallest: {small}");
     outcome.lines.iter().for_each(|line| println!("  {line}"));
-    println!("again: {}", small.line(&cuts));
+    println!("again: {}", small.line(&reduction));
     println!("keep it: add that line to tests/sim/seeds.txt");
 }

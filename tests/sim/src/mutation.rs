@@ -3,18 +3,18 @@
 //! The simulator injects a bug by changing the inputs and effects of nodes, so the product code contains none of them.
 
 use crate::log::KEYSPACE;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use crate::world::World;
 use bytes::Bytes;
 use mks_logic::cluster::ring::Ring;
 use mks_logic::cluster::{Copies, State};
 use mks_logic::index::digest::{Digests, difference};
-use mks_logic::index::metadata::{Outline, Row};
+use mks_logic::index::metadata::{RecordMeta, Row};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{Durability, Merged, Store};
-use mks_logic::protocol::job::{AskJob, Deed, JobId, Question, Told, WriteJob};
+use mks_logic::protocol::job::{ApplyAction, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ mutations! {
     /// Writes use a quorum that is too small by one.
     WriteQuorumShort, "write-quorum-short";
     /// The metadata cache survives a power cut.
-    StaleOutline, "stale-metadata";
+    StaleMetadata, "stale-metadata";
     /// An fsync reports success but persists nothing.
     NoSync, "no-sync";
     /// One node's resolver keeps the earliest write instead of the latest.
@@ -71,7 +71,7 @@ mutations! {
     /// Ticks come late, so nodes miss deadlines.
     LateTick, "late-tick";
     /// A replicated write loses the set of dots that it supersedes.
-    WriteWithoutPast, "write-without-context";
+    WriteWithoutContext, "write-without-context";
     /// A context keeps only the highest counter of each coordinator, so it covers writes that the client never saw.
     PlainMaximum, "plain-maximum";
     /// A coordinator replicates a write with the dot of the previous write.
@@ -133,15 +133,15 @@ mutations! {
     /// data.
     CopiesAtOnce, "copies-at-once";
     /// A node keeps grouping its digests and record lists by the initial replication factor of each keyspace.
-    UngroupedSums, "ungrouped-digests";
+    UngroupedDigests, "ungrouped-digests";
     /// The versions that a write replaces stay in the digests.
     NothingSubtracted, "nothing-subtracted";
     /// Frames omit the sender's wall clock, so nodes check each other's time by the hybrid clock.
-    WallUntold, "no-wall-clock";
+    NoWallClock, "no-wall-clock";
     /// A node trusts the wall clock of every peer.
     AnyClock, "any-clock";
     /// An owner gives each received write a timestamp from its own clock, so joined values differ between owners.
-    JoinRestamped, "join-new-timestamp";
+    JoinNewTimestamp, "join-new-timestamp";
     /// The leader raises the level without checking the releases of the members.
     LevelUnasked, "level-unasked";
     /// A truncated page counts as the whole range.
@@ -149,7 +149,7 @@ mutations! {
     /// Owners omit tombstones from their pages, so stale owners resurrect deleted keys.
     RangeNoTombstones, "range-no-tombstones";
     /// Owners report that their page matches the coordinator's page, without comparing the digests.
-    RangeUnsummed, "range-no-digests";
+    RangeNoDigests, "range-no-digests";
     /// A scan skips some buckets.
     ScanSkipsBucket, "scan-skips-bucket";
     /// A node that does not own a partition answers a scan from its own disk.
@@ -172,40 +172,42 @@ mutations! {
     RevokedKeyAccepted, "revoked-key-accepted";
 }
 
-impl Site {
+impl SimState {
     /// The replication factor of each keyspace, by which a node in `state` groups its digests.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
-        let state = if self.plan.mutation == Some(Mutation::UngroupedSums) { &self.birth } else { state };
+        let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
     }
 }
 
 impl World {
     /// Applies the deliberate bugs that change the input of a plugin call.
-    pub(crate) fn twist_question(&self, job: &mut AskJob) {
-        match (&mut job.question, self.site.plan.mutation) {
-            (Question::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.truncate(1),
-            (Question::Merge(siblings), Some(Mutation::MergeOne)) => siblings.values.truncate(1),
+    pub(crate) fn mutate_plugin_input(&self, job: &mut PluginJob) {
+        match (&mut job.input, self.sim.plan.mutation) {
+            (PluginInput::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.truncate(1),
+            (PluginInput::Merge(siblings), Some(Mutation::MergeOne)) => siblings.values.truncate(1),
             _ => {}
         }
     }
 
     /// Applies the deliberate bugs that change the output of a plugin call.
-    pub(crate) fn twist_answer(&self, told: Told) -> Told {
-        match (told, self.site.plan.mutation) {
-            (Told::Merge(Err(_)), Some(Mutation::MergeNothing)) => Told::Merge(Ok(Merged::Value(Bytes::new()))),
-            (told, _) => told,
+    pub(crate) fn mutate_plugin_output(&self, output: PluginOutput) -> PluginOutput {
+        match (output, self.sim.plan.mutation) {
+            (PluginOutput::Merge(Err(_)), Some(Mutation::MergeNothing)) => {
+                PluginOutput::Merge(Ok(Merged::Value(Bytes::new())))
+            }
+            (output, _) => output,
         }
     }
 
     /// For [`Mutation::NothingSubtracted`]: returns the rows of the records that a group commit is about to change.
     pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
-        if self.site.plan.mutation != Some(Mutation::NothingSubtracted) {
+        if self.sim.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
         }
-        let machine = self.site.machine(id);
+        let machine = self.sim.machine(id);
         let keys = group.iter().map(|job| job.key.engine_key(machine.state.partition_bits));
-        keys.map(|key| (key.clone(), Outline::of(&machine.disk.record(&key)).rows)).collect()
+        keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
     /// For [`Mutation::NothingSubtracted`]: adds the rows that a group commit replaced back to the digests.
@@ -213,20 +215,20 @@ impl World {
         if before.is_empty() {
             return;
         }
-        let (machine, mut deltas) = (self.site.machine(id), Vec::new());
+        let (machine, mut deltas) = (self.sim.machine(id), Vec::new());
         for (key, mut rows) in before {
-            let after = Outline::of(&machine.disk.record(&key)).rows;
+            let after = RecordMeta::of(&machine.disk.record(&key)).rows;
             rows.retain(|row| !after.contains(row));
             difference(&key, KEYSPACE, &[], &rows, &mut deltas);
         }
-        let done = machine.disk.apply(machine.sums.stage(deltas), Durability::Os);
-        machine.sums.settle(done.is_ok());
+        let done = machine.disk.apply(machine.digests.stage(deltas), Durability::Os);
+        machine.digests.finish(done.is_ok());
     }
 
     /// Applies [`Mutation::CopiesAtOnce`] to the cluster state that a node receives.
     pub(crate) fn copy_at_once(&self, state: &mut Arc<State>) {
         let begun = state.change.iter().flat_map(|change| change.copies.clone()).collect::<Vec<_>>();
-        if self.site.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
+        if self.sim.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
             return;
         }
         let keyspaces = &mut Arc::make_mut(state).keyspaces;
@@ -240,7 +242,7 @@ impl World {
     /// Applies [`Mutation::ForkedTable`] to the cluster state that node 1 receives.
     pub(crate) fn fork(&self, id: NodeId, state: &mut Arc<State>) {
         let Some(ring) = state.ring.as_ref().filter(|_| id == NodeId(1)) else { return };
-        if self.site.plan.mutation != Some(Mutation::ForkedTable) {
+        if self.sim.plan.mutation != Some(Mutation::ForkedTable) {
             return;
         }
         let mut candidates = state.candidates();
@@ -250,42 +252,45 @@ impl World {
     }
 
     /// Applies the deliberate bugs that change a write job. Most of them concern data type operations.
-    pub(crate) fn twist(&mut self, id: NodeId, job: &mut WriteJob) {
-        let joined = self.site.plan.workload.is_joined();
-        if joined && self.site.plan.mutation == Some(Mutation::JoinRestamped) {
-            let now_us = self.site.now_us;
+    pub(crate) fn mutate_write(&mut self, id: NodeId, job: &mut WriteJob) {
+        let joined = self.sim.plan.workload.is_joined();
+        if joined && self.sim.plan.mutation == Some(Mutation::JoinNewTimestamp) {
+            let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
         // A receipt would reveal the duplicate, so these bugs drop the receipt.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
-        if self.site.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
+        if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
         }
         let Some(apply) = &mut job.apply else { return };
-        match self.site.plan.mutation {
+        match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
-                let mint = job.mint.map(|clock| clock + 1);
+                let clock_ms = job.allocate_dot.map(|clock| clock + 1);
                 // The duplicate has the same timestamp, so a fresh write would be refused as stale.
-                (job.fresh, job.mint) = (false, mint);
-                let twin = WriteJob { job: JobId(u64::MAX), mint: mint.map(|clock| clock - 1), ..job.clone() };
+                (job.fresh, job.allocate_dot) = (false, clock_ms);
+                let twin =
+                    WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
                 self.machine(id).waiting.push(twin);
             }
             Some(Mutation::ApplyBlind) => {
                 let machine = self.machine(id);
                 let held = machine.disk.record(&job.key.engine_key(machine.state.partition_bits));
-                job.past.unite(&held.context());
+                job.superseded.unite(&held.context());
             }
             Some(Mutation::ApplyUnread) => {
                 apply.seen.clear();
-                job.past = Context::default();
+                job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
                 // A retry does not carry its operation, so repeat the last recorded operation.
-                let done = &mut self.machine(id).done;
-                match &apply.deed {
-                    Deed::Operate(operation) => done.push(operation.clone()),
-                    Deed::Recall => {}
-                    Deed::Again(_) => apply.deed = done.last().cloned().map_or(apply.deed.clone(), Deed::Operate),
+                let done = &mut self.machine(id).operations;
+                match &apply.action {
+                    ApplyAction::Operate(operation) => done.push(operation.clone()),
+                    ApplyAction::Dedup => {}
+                    ApplyAction::Rewrite(_) => {
+                        apply.action = done.last().cloned().map_or(apply.action.clone(), ApplyAction::Operate)
+                    }
                 }
             }
             _ => {}

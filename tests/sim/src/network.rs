@@ -7,8 +7,8 @@ use crate::fault::Fault;
 use crate::log::KEYSPACE;
 use crate::mutation::Mutation;
 use crate::plan::MS;
-use crate::site::{Phase, Site};
-use crate::workloads::Kind;
+use crate::sim_state::{Phase, SimState};
+use crate::workloads::Workload;
 use crate::world::{Event, Local, World};
 use bytes::Bytes;
 use mks_logic::index::digest::Age;
@@ -21,7 +21,7 @@ use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
 use mks_logic::protocol::message::{Message, WriteOutcome};
 
 /// The reconnect interval is the heartbeat interval divided by this number.
-const RECONNECT_PART: u64 = 25;
+const RECONNECT_DIVISOR: u64 = 25;
 
 /// With [`Fault::Late`], the share of write messages that break their stream and arrive late.
 const LATE_PERCENT: u64 = 2;
@@ -90,33 +90,33 @@ impl Network {
 }
 
 /// Whether a frame is a write or hint that may arrive long after its stream broke.
-fn late(site: &Site, frame: &Frame) -> bool {
+fn late(sim: &SimState, frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return false };
-    let write = matches!(**message, Message::Write { .. } | Message::Keep { .. });
-    write && site.phase == Phase::Safety && site.plan.faults.has(Fault::Late)
+    let write = matches!(**message, Message::Write { .. } | Message::StoreHint { .. });
+    write && sim.phase == Phase::Safety && sim.plan.faults.has(Fault::Late)
 }
 
 impl World {
     pub(crate) fn datagram(&mut self, id: NodeId, to: NodeId, data: &Bytes) {
         let incarnation = self.machine(id).node.as_ref().map_or(Incarnation(0), Node::incarnation);
-        let rough = self.site.plan.faults.has(Fault::Datagrams);
-        let copies = match self.dice.below(100) {
+        let rough = self.sim.plan.faults.has(Fault::Datagrams);
+        let copies = match self.rng.below(100) {
             0..15 if rough => 0,
             15..25 if rough => 2,
             _ => 1,
         };
         for _ in 0..copies {
-            let delay = self.dice.between(100, self.site.plan.delay_us * if rough { 5 } else { 1 });
+            let delay = self.rng.between(100, self.sim.plan.delay_us * if rough { 5 } else { 1 });
             let event = Event::Datagram { from: id, incarnation, to, data: data.clone() };
             self.schedule(delay, event);
         }
     }
 
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, frame: Frame) {
-        let now_us = self.site.now_us;
-        let machine = self.site.machine(from);
+        let now_us = self.sim.now_us;
+        let machine = self.sim.machine(from);
         let Some(node) = machine.node.as_ref().filter(|_| !machine.dying) else { return };
-        let clock = self.site.clocks(node, machine.now(now_us).wall_ms);
+        let clock = self.sim.clocks(node, machine.now(now_us).wall_ms);
         let stream = self.net.stream(from, to);
         if stream.connected && stream.cuts > 0 {
             stream.held.push((clock, frame));
@@ -126,39 +126,39 @@ impl World {
     }
 
     pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, clock: Clocks, frame: Frame) {
-        let now_us = self.site.now_us;
-        let usual = self.site.plan.delay_us;
-        let longest = if self.dice.chance(8) { 5 * usual } else { usual };
+        let now_us = self.sim.now_us;
+        let usual = self.sim.plan.delay_us;
+        let longest = if self.rng.chance(8) { 5 * usual } else { usual };
         if self.breaks_at(from, to, &frame) {
-            let opening = self.machine(to).opening;
-            self.lost((from, to), opening, clock, frame);
+            let boot_id = self.machine(to).boot_id;
+            self.lost((from, to), boot_id, clock, frame);
             self.break_stream(from, to);
             return;
         }
-        let delay = self.dice.between(100, longest);
+        let delay = self.rng.between(100, longest);
         self.may_die_at(from, &frame);
-        let opening = self.machine(to).opening;
+        let boot_id = self.machine(to).boot_id;
         let stream = self.net.stream(from, to);
         if stream.connected {
             stream.last_arrival = stream.last_arrival.max(now_us + delay + stream.slow_us);
             let (after, connection) = (stream.last_arrival - now_us, stream.connection);
-            self.schedule(after, Event::Arrive { from, to, connection, opening, clock, frame });
+            self.schedule(after, Event::Arrive { from, to, connection, boot_id, clock, frame });
         }
     }
 
     pub(crate) fn arrive(
         &mut self,
         (from, to): (NodeId, NodeId),
-        (connection, opening): (u32, u128),
+        (connection, boot_id): (u32, u128),
         clock: Clocks,
         frame: Frame,
     ) {
         let stream = self.net.stream(from, to);
         if !stream.connected || stream.connection != connection {
-            self.lost((from, to), opening, clock, frame);
+            self.lost((from, to), boot_id, clock, frame);
             return;
         }
-        let clock = self.believed(to, clock);
+        let clock = self.received_clocks(to, clock);
         match frame {
             Frame::Opened => {
                 self.step(to, Input::Arrived { peer: from });
@@ -166,25 +166,26 @@ impl World {
                 self.step(to, Input::Supports { peer: from, level });
             }
             Frame::Clock => self.step(to, Input::Clock { from, clock }),
-            Frame::Message(message) => self.hear(from, to, clock, *message),
+            Frame::Message(message) => self.receive(from, to, clock, *message),
         }
     }
 
     /// Decides whether the stream breaks while this frame is in flight.
     fn breaks_at(&mut self, from: NodeId, to: NodeId, frame: &Frame) -> bool {
         let connected = self.net.stream(from, to).connected;
-        let dice = &mut self.fault_dice[Fault::Late as usize];
-        connected && late(&self.site, frame) && dice.chance(LATE_PERCENT)
+        let rng = &mut self.fault_rngs[Fault::Late as usize];
+        connected && late(&self.sim, frame) && rng.chance(LATE_PERCENT)
     }
 
     /// In tombstone GC runs, sometimes crashes a coordinator between two copies of a write. No node then has a hint for
     /// the owners that missed the write.
     fn may_die_at(&mut self, from: NodeId, frame: &Frame) {
-        let plan = &self.site.plan;
-        let dies = plan.workload == Kind::Graves && plan.faults.has(Fault::Kill) && self.site.phase == Phase::Safety;
+        let plan = &self.sim.plan;
+        let dies =
+            plan.workload == Workload::Tombstones && plan.faults.has(Fault::Kill) && self.sim.phase == Phase::Safety;
         let Frame::Message(message) = frame else { return };
         let fresh = matches!(**message, Message::Write { fresh: true, .. });
-        if dies && fresh && self.fault_dice[Fault::Kill as usize].chance(DIES_PERCENT) {
+        if dies && fresh && self.fault_rngs[Fault::Kill as usize].chance(DIES_PERCENT) {
             self.machine(from).dying = true;
             self.local(from, 0, Local::Die);
         }
@@ -192,43 +193,43 @@ impl World {
 
     /// Handles a frame whose stream broke. With [`Fault::Late`], a write still reaches the same process much later.
     /// Other frames are dropped.
-    fn lost(&mut self, (from, to): (NodeId, NodeId), opening: u128, clock: Clocks, frame: Frame) {
-        if !late(&self.site, &frame) {
+    fn lost(&mut self, (from, to): (NodeId, NodeId), boot_id: u128, clock: Clocks, frame: Frame) {
+        if !late(&self.sim, &frame) {
             return;
         }
         if let Frame::Message(message) = frame {
-            let lasting = self.site.plan.lasting_us;
-            let delay = self.fault_dice[Fault::Late as usize].between(0, 2 * lasting);
-            self.schedule(delay, Event::Late { from, to, opening, clock, message });
+            let lasting = self.sim.plan.lasting_us;
+            let delay = self.fault_rngs[Fault::Late as usize].between(0, 2 * lasting);
+            self.schedule(delay, Event::Late { from, to, boot_id, clock, message });
         }
     }
 
     /// Delivers a message to a node, after applying the deliberate bugs that change messages.
-    pub(crate) fn hear(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
-        if self.answers_page(from, to, &message) {
+    pub(crate) fn receive(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
+        if self.intercept_list(from, to, &message) {
             return;
         }
         let mut twice = None;
-        match (self.site.plan.mutation, &mut message) {
+        match (self.sim.plan.mutation, &mut message) {
             (Some(Mutation::RefusalAsAck), Message::Written { outcome, .. }) => {
                 if matches!(outcome, WriteOutcome::Refused(_)) {
-                    *outcome = WriteOutcome::Held;
+                    *outcome = WriteOutcome::Stored;
                 }
             }
-            (Some(Mutation::AckTwice), Message::Written { outcome: WriteOutcome::Held, .. }) => {
-                let other = (1..=self.site.plan.machines())
+            (Some(Mutation::AckTwice), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
+                let other = (1..=self.sim.plan.machines())
                     .map(NodeId)
                     .filter(|id| *id != from && *id != to)
                     .collect::<Vec<_>>();
-                twice = Some((self.dice.pick(&other), message.clone()));
+                twice = Some((self.rng.pick(&other), message.clone()));
             }
-            (Some(Mutation::AnyEpoch), Message::Write { version, table, .. }) => {
-                let state = &self.site.machine(to).state;
-                (version.epoch, *table) = (version.epoch.max(state.epoch), state.table_digest());
+            (Some(Mutation::AnyEpoch), Message::Write { version, ring_digest, .. }) => {
+                let state = &self.sim.machine(to).state;
+                (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
-            (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Held, .. }) => {
+            (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
                 // The acknowledgement of an old owner also counts for a new owner, and the other way round.
-                twice = self.alone_in_the_other(to, from).map(|other| (other, message.clone()));
+                twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
                 if range.age == Age::Any =>
@@ -244,23 +245,25 @@ impl World {
                 self.send(to, from, Frame::Message(Box::new(same)));
                 return;
             }
-            (Some(Mutation::DeadSession), Message::Sync { table, ask, .. }) => {
-                let state = &self.site.machine(to).state;
+            (Some(Mutation::DeadSession), Message::Sync { ring_digest, ask, .. }) => {
+                let state = &self.sim.machine(to).state;
                 let epoch = state.epoch;
                 let (SyncAsk::Root { range, .. }
                 | SyncAsk::Sketches { range, .. }
-                | SyncAsk::Mend { range, .. }
+                | SyncAsk::Repair { range, .. }
                 | SyncAsk::Pull { range, .. }) = ask;
                 if range.age == Age::Any {
                     let is_behind = range.epoch > epoch;
-                    (range.epoch, *table) = (epoch, state.table_digest());
-                    if is_behind && self.site.phase == Phase::Safety {
+                    (range.epoch, *ring_digest) = (epoch, state.ring_digest());
+                    if is_behind && self.sim.phase == Phase::Safety {
                         // Keep the node in its old epoch for a while.
-                        self.machine(to).deaf_until = self.site.now_us + self.site.plan.lasting_us;
+                        self.machine(to).log_lag_until = self.sim.now_us + self.sim.plan.lasting_us;
                     }
                 }
             }
-            (Some(Mutation::WriteWithoutPast), Message::Write { past, .. }) => *past = Context::default(),
+            (Some(Mutation::WriteWithoutContext), Message::Write { superseded, .. }) => {
+                *superseded = Context::default()
+            }
             _ => {}
         }
         self.take_closed(to, &message);
@@ -272,12 +275,12 @@ impl World {
 
     /// Finds a moving partition of which `one` is only an old or only a new owner, in the coordinator's state. Returns
     /// a node that is an owner only on the other side of that move.
-    fn alone_in_the_other(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
-        let state = &self.site.machine(coordinator).state;
+    fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
+        let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));
         moving
             .filter_map(|partition| {
-                let tables = state.tables(partition, KEYSPACE);
+                let tables = state.owners_of(partition, KEYSPACE);
                 let next = tables.next?;
                 let only = |a: &[NodeId], b: &[NodeId]| a.iter().find(|node| !b.contains(node)).copied();
                 match (tables.old.contains(&one), next.contains(&one)) {
@@ -290,7 +293,7 @@ impl World {
     }
 
     pub(crate) fn connect(&mut self, from: NodeId, to: NodeId) {
-        let there = self.machine(to).node.is_some() && self.machine(to).paused_until <= self.site.now_us;
+        let there = self.machine(to).node.is_some() && self.machine(to).paused_until <= self.sim.now_us;
         if self.machine(from).node.is_none() || self.net.stream(from, to).connected {
             return;
         }
@@ -305,7 +308,7 @@ impl World {
             self.send(from, to, Frame::Opened);
             self.step(from, Input::Link { peer: to, up: true });
         } else {
-            self.schedule(self.site.plan.idle_us / RECONNECT_PART, Event::Connect { from, to });
+            self.schedule(self.sim.plan.idle_us / RECONNECT_DIVISOR, Event::Connect { from, to });
         }
     }
 
@@ -315,11 +318,11 @@ impl World {
             stream.connected = false;
             stream.breaking = true;
             let held = std::mem::take(&mut stream.held);
-            let (opening, delay) = (self.machine(from).opening, self.dice.below(20 * MS));
-            self.schedule(delay, Event::Broken { from, to, opening });
-            let opening = self.machine(to).opening;
+            let (boot_id, delay) = (self.machine(from).boot_id, self.rng.below(20 * MS));
+            self.schedule(delay, Event::Broken { from, to, boot_id });
+            let boot_id = self.machine(to).boot_id;
             for (clock, frame) in held {
-                self.lost((from, to), opening, clock, frame);
+                self.lost((from, to), boot_id, clock, frame);
             }
         }
     }

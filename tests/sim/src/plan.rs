@@ -2,10 +2,10 @@
 
 pub(crate) mod part;
 
-use crate::dice::Dice;
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
-use crate::workloads::Kind;
+use crate::rng::Rng;
+use crate::workloads::Workload;
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
@@ -16,7 +16,7 @@ pub const MS: u64 = 1_000;
 pub const DEADLINE_MS: u64 = 1_000;
 
 /// Share of runs that target tombstone GC.
-const GRAVES_PERCENT: u64 = 8;
+const GC_PERCENT: u64 = 8;
 /// Share of the tombstone GC runs in which hints are delivered many epochs late.
 const LATE_HINTS_PERCENT: u64 = 20;
 /// Share of runs in which the replication factor changes.
@@ -30,15 +30,15 @@ const PAGES_PERCENT: u64 = 15;
 /// Share of runs in which the old owner of a moved partition keeps its data for a while.
 const KEEPS_PERCENT: u64 = 35;
 /// The network faults that tombstone GC runs choose from.
-const WAYS_OF_GRAVES: [Fault; 6] =
+const GC_NETWORK_FAULTS: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
 /// The process, disk and clock faults that tombstone GC runs choose from.
-const FAULTS_OF_GRAVES: [Fault; 7] =
+const GC_MACHINE_FAULTS: [Fault; 7] =
     [Fault::PowerCut, Fault::Pause, Fault::DiskSlow, Fault::DiskError, Fault::Skew, Fault::Jump, Fault::Away];
 
 /// What to remove from a seed's plan, in order to shrink a failing run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cuts {
+pub struct Reduction {
     /// Upper bound on the number of nodes.
     pub nodes: Option<u64>,
     /// Upper bound on the number of client requests.
@@ -69,9 +69,9 @@ pub struct Plan {
     pub every_us: u64,
     /// The maximum duration of a fault.
     pub lasting_us: u64,
-    pub workload: Kind,
+    pub workload: Workload,
     /// Each key is written and deleted about once, and all deletes go through node 1.
-    pub once: bool,
+    pub delete_once: bool,
     /// Half of the keys are in a second keyspace with its own replication factor. They share partitions with the other
     /// keys.
     pub neighbour: bool,
@@ -107,27 +107,27 @@ pub struct Plan {
     pub mutation: Option<Mutation>,
 }
 
-fn quorums(dice: &mut Dice, nodes: u64) -> (u8, u8, u8) {
-    let n = if dice.chance(70) { 3 } else { dice.between(2, nodes.min(5) + 1) };
-    let (few_w, few_r) = (dice.chance(70), dice.chance(70));
-    let w = dice.between(n / 2 + 1, if few_w { n / 2 + 2 } else { n + 1 });
-    let r = dice.between(n + 1 - w, if few_r { n + 2 - w } else { n + 1 });
+fn quorums(rng: &mut Rng, nodes: u64) -> (u8, u8, u8) {
+    let n = if rng.chance(70) { 3 } else { rng.between(2, nodes.min(5) + 1) };
+    let (few_w, few_r) = (rng.chance(70), rng.chance(70));
+    let w = rng.between(n / 2 + 1, if few_w { n / 2 + 2 } else { n + 1 });
+    let r = rng.between(n + 1 - w, if few_r { n + 2 - w } else { n + 1 });
     (n as u8, r as u8, w as u8)
 }
 
 /// Picks the workload. Each family of workloads has its own generator, so a new family changes nothing else in a plan.
-fn workload(seed: u64, dice: &mut Dice) -> Kind {
-    let (plain, mut causal) = (dice.pick(Kind::PLAIN), Dice::new(seed, part::CAUSAL));
-    let kind = if causal.chance(35) { causal.pick(Kind::CAUSAL) } else { plain };
-    let mut typed = Dice::new(seed, part::TYPED);
-    let kind = if typed.chance(25) { typed.pick(Kind::TYPED) } else { kind };
-    let kind = if Dice::new(seed, part::MERGED).chance(10) { Kind::Unions } else { kind };
-    if Dice::new(seed, part::JOINED).chance(10) { Kind::Joins } else { kind }
+fn workload(seed: u64, rng: &mut Rng) -> Workload {
+    let (plain, mut causal) = (rng.pick(Workload::PLAIN), Rng::new(seed, part::CAUSAL));
+    let kind = if causal.chance(35) { causal.pick(Workload::CAUSAL) } else { plain };
+    let mut typed = Rng::new(seed, part::TYPED);
+    let kind = if typed.chance(25) { typed.pick(Workload::TYPED) } else { kind };
+    let kind = if Rng::new(seed, part::MERGED).chance(10) { Workload::Unions } else { kind };
+    if Rng::new(seed, part::JOINED).chance(10) { Workload::Joins } else { kind }
 }
 
 /// Picks the share of sloppy writes. A cluster of three nodes usually has no fallback nodes, so its share is 0.
 fn sloppy(seed: u64, nodes: u64) -> u64 {
-    let share = Dice::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
+    let share = Rng::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
     if nodes > 3 { share } else { 0 }
 }
 
@@ -147,18 +147,18 @@ fn usual_limits() -> Limits {
     }
 }
 
-fn limits(dice: &mut Dice) -> Limits {
+fn limits(rng: &mut Rng) -> Limits {
     let usual = usual_limits();
-    if dice.chance(80) {
+    if rng.chance(80) {
         return usual;
     }
-    let (operations_max, disk_jobs_max) = (dice.between(2, 12) as usize, dice.between(2, 12) as usize);
+    let (operations_max, disk_jobs_max) = (rng.between(2, 12) as usize, rng.between(2, 12) as usize);
     Limits { operations_max, disk_jobs_max, early_messages_max: 3, request_ids_max: 20, ..usual }
 }
 
 /// Picks the default gossip settings for 15 % of seeds. The other seeds get slower gossip, which is cheaper to
 /// simulate.
-fn gossip(dice: &mut Dice) -> GossipSettings {
+fn gossip(rng: &mut Rng) -> GossipSettings {
     let slow = GossipSettings {
         probe_period_ms: 1_000,
         probe_timeout_ms: 400,
@@ -167,62 +167,62 @@ fn gossip(dice: &mut Dice) -> GossipSettings {
         announce_period_ms: 3_000,
         fanout: 2,
     };
-    if dice.chance(15) { GossipSettings::default() } else { slow }
+    if rng.chance(15) { GossipSettings::default() } else { slow }
 }
 
 impl Plan {
     /// Derives the plan of a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        let mut dice = Dice::new(seed, part::PLAN);
-        let nodes = dice.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
+        let mut rng = Rng::new(seed, part::PLAN);
+        let nodes = rng.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
         let mut faults = FaultSet::default();
         // Ranges from no faults to almost all fault classes at once.
-        let share = dice.pick(&[0, 15, 30, 30, 50, 80]);
-        for fault in Fault::ALL.iter().filter(|fault| !fault.is_apart()) {
-            if dice.chance(share) {
+        let share = rng.pick(&[0, 15, 30, 30, 50, 80]);
+        for fault in Fault::ALL.iter().filter(|fault| !fault.has_own_rng()) {
+            if rng.chance(share) {
                 faults = faults.with(*fault);
             }
         }
-        let think_us = dice.pick(&[2, 4, 10, 40]) * MS;
-        let operations = dice.between(60, 260);
-        let clients = dice.between(2, 6) as usize;
+        let think_us = rng.pick(&[2, 4, 10, 40]) * MS;
+        let operations = rng.between(60, 260);
+        let clients = rng.between(2, 6) as usize;
         let load_us = (operations * (think_us + 20 * MS) / clients as u64).clamp(500 * MS, 6_000 * MS);
         Self {
             seed,
             nodes,
             spares: 0,
-            quorums: quorums(&mut dice, nodes),
-            durability: if dice.chance(80) { Durability::Sync } else { Durability::Os },
-            weak_percent: dice.pick(&[0, 0, 0, 20]),
+            quorums: quorums(&mut rng, nodes),
+            durability: if rng.chance(80) { Durability::Sync } else { Durability::Os },
+            weak_percent: rng.pick(&[0, 0, 0, 20]),
             sloppy_percent: sloppy(seed, nodes),
             faults,
-            every_us: dice.between(load_us / 30, load_us / 2),
-            lasting_us: dice.between(20 * MS, load_us / 3),
-            workload: workload(seed, &mut dice),
-            once: false,
+            every_us: rng.between(load_us / 30, load_us / 2),
+            lasting_us: rng.between(20 * MS, load_us / 3),
+            workload: workload(seed, &mut rng),
+            delete_once: false,
             neighbour: false,
             lists: false,
             watched: false,
-            keys: dice.between(1, 7),
+            keys: rng.between(1, 7),
             clients,
             operations,
             think_us,
             load_us,
-            delay_us: dice.pick(&[1, 3, 10]) * MS,
-            lag_us: dice.pick(&[1, 20, 200]) * MS,
+            delay_us: rng.pick(&[1, 3, 10]) * MS,
+            lag_us: rng.pick(&[1, 20, 200]) * MS,
             epoch_us: u64::MAX / 4,
             behind_us: 0,
             idle_us: 500 * MS,
             away_us: 0,
-            skew_ms: dice.pick(&[20, 240, 240, 1_000]),
-            limits: limits(&mut dice),
-            gossip: gossip(&mut dice),
+            skew_ms: rng.pick(&[20, 240, 240, 1_000]),
+            limits: limits(&mut rng),
+            gossip: gossip(&mut rng),
             mutation: None,
         }
         .members()
         .epochs()
-        .graves()
+        .tombstone_gc()
         .copies()
         .pages()
         .keeps()
@@ -234,7 +234,7 @@ impl Plan {
         .drops()
         .access()
         .lists()
-        .possible()
+        .normalize()
         .watchers()
     }
 
@@ -246,9 +246,9 @@ impl Plan {
     /// Makes epochs end during the load, so that tombstone GC runs under faults. An epoch is long enough for nodes to
     /// receive it before it ends. Some seeds also switch a machine off for days.
     fn epochs(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::SEALS);
-        self.epoch_us = dice.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
-        if dice.chance(15) {
+        let mut rng = Rng::new(self.seed, part::EPOCHS);
+        self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
+        if rng.chance(15) {
             self.faults = self.faults.with(Fault::Away);
         }
         self
@@ -256,42 +256,42 @@ impl Plan {
 
     /// Tunes some seeds for tombstone GC. Epochs are short, non-owners coordinate writes, and deleted keys have time to
     /// be purged. The few faults last for several epochs, so messages often arrive late.
-    fn graves(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::GRAVES);
-        if !dice.chance(GRAVES_PERCENT) {
+    fn tombstone_gc(mut self) -> Self {
+        let mut rng = Rng::new(self.seed, part::TOMBSTONE_GC);
+        if !rng.chance(GC_PERCENT) {
             return self;
         }
         let mut some = |of: &[Fault], percent| {
-            let some = of.iter().copied().filter(|_| dice.chance(percent));
+            let some = of.iter().copied().filter(|_| rng.chance(percent));
             some.fold(FaultSet::default(), FaultSet::with)
         };
-        let ways = some(&WAYS_OF_GRAVES, 40);
+        let ways = some(&GC_NETWORK_FAULTS, 40);
         let ways = some(&[Fault::Members, Fault::Kill, Fault::LogLag], 30).iter().fold(ways, FaultSet::with);
-        self.faults = some(&FAULTS_OF_GRAVES, 15).iter().fold(ways, FaultSet::with);
+        self.faults = some(&GC_MACHINE_FAULTS, 15).iter().fold(ways, FaultSet::with);
         if self.faults.has(Fault::Members) {
             // With more faults, the GC watermark would never advance between two membership changes.
             let kills = self.faults.has(Fault::Kill);
             self.faults = FaultSet::default().with(Fault::Members);
             self.faults = if kills { self.faults.with(Fault::Kill) } else { self.faults };
         }
-        self.nodes = dice.pick(&[4, 5, 5, 6]);
-        self.spares = dice.below(2);
+        self.nodes = rng.pick(&[4, 5, 5, 6]);
+        self.spares = rng.below(2);
         self.quorums = (3, 2, 2);
-        self.durability = dice.pick(&[Durability::Sync, Durability::Os]);
-        self.workload = Kind::Graves;
-        self.keys = dice.between(8, 20);
-        self.clients = dice.between(3, 6) as usize;
-        self.operations = dice.between(200, 350);
-        self.think_us = dice.pick(&[5, 10]) * MS;
+        self.durability = rng.pick(&[Durability::Sync, Durability::Os]);
+        self.workload = Workload::Tombstones;
+        self.keys = rng.between(8, 20);
+        self.clients = rng.between(3, 6) as usize;
+        self.operations = rng.between(200, 350);
+        self.think_us = rng.pick(&[5, 10]) * MS;
         self.load_us = 8_000 * MS;
-        self.delay_us = dice.pick(&[1, 3]) * MS;
-        self.epoch_us = dice.between(60, 160) * MS;
+        self.delay_us = rng.pick(&[1, 3]) * MS;
+        self.epoch_us = rng.between(60, 160) * MS;
         // In about half of these runs, node 1 is often one epoch behind the other nodes.
-        self.behind_us = dice.pick(&[0, self.epoch_us]);
-        self.lag_us = dice.pick(&[MS, self.epoch_us / 8, self.epoch_us / 4]);
-        self.every_us = dice.between(500, 1_500) * MS;
-        self.lasting_us = dice.between(8, 16) * self.epoch_us;
-        self.skew_ms = dice.pick(&[20, 100]);
+        self.behind_us = rng.pick(&[0, self.epoch_us]);
+        self.lag_us = rng.pick(&[MS, self.epoch_us / 8, self.epoch_us / 4]);
+        self.every_us = rng.between(500, 1_500) * MS;
+        self.lasting_us = rng.between(8, 16) * self.epoch_us;
+        self.skew_ms = rng.pick(&[20, 100]);
         self.sloppy_percent = self.sloppy_percent.min(10);
         self.limits = Limits { move_retry_ms: 40, hint_retry_ms: 100, hint_after_ms: 50, ..usual_limits() };
         self.late_hints()
@@ -300,11 +300,11 @@ impl Plan {
     /// Delays hints in some tombstone GC runs. A node is isolated for a few epochs, and receives the writes that it
     /// missed many epochs later. Meanwhile each key is deleted once, through a node that is one epoch behind.
     fn late_hints(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::LATE_HINTS);
-        if !dice.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
+        let mut rng = Rng::new(self.seed, part::LATE_HINTS);
+        if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
             return self;
         }
-        self.once = true;
+        self.delete_once = true;
         self.faults = FaultSet::default().with(Fault::Isolate);
         (self.behind_us, self.lag_us) = (self.epoch_us, self.epoch_us / 8);
         (self.lasting_us, self.every_us) = (3 * self.epoch_us, 1_000 * MS);
@@ -318,7 +318,7 @@ impl Plan {
     /// Enables quarantine in some seeds. The fault only affects uploaded plugins: data types and resolvers that merge
     /// values.
     fn quarantine(mut self) -> Self {
-        if Dice::new(self.seed, part::QUARANTINE).chance(30) {
+        if Rng::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
         }
         self
@@ -327,25 +327,25 @@ impl Plan {
     /// Enables membership changes in some seeds. Half of these seeds have few other faults, fast clients and a fast
     /// epoch log. Many reads and writes then overlap each step of a change.
     fn members(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::MEMBERS);
-        if !dice.chance(40) {
+        let mut rng = Rng::new(self.seed, part::MEMBERS);
+        if !rng.chance(40) {
             return self;
         }
-        self.spares = dice.between(1, 4);
-        if dice.chance(50) {
+        self.spares = rng.between(1, 4);
+        if rng.chance(50) {
             // Skip the later fault classes: a random number for each would change the plans of the regression seeds.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
-            let rare = known.filter(|_| !dice.chance(10));
+            let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
-            self.think_us = dice.pick(&[1, 2, 4]) * MS;
+            self.think_us = rng.pick(&[1, 2, 4]) * MS;
             self.operations *= 2;
             self.load_us = self.load_us.min(1_500 * MS);
-            self.lasting_us = dice.between(20 * MS, self.load_us / 3);
-            self.lag_us = dice.pick(&[1, 5, 20]) * MS;
-            self.delay_us = dice.pick(&[1, 3]) * MS;
+            self.lasting_us = rng.between(20 * MS, self.load_us / 3);
+            self.lag_us = rng.pick(&[1, 5, 20]) * MS;
+            self.delay_us = rng.pick(&[1, 3]) * MS;
         }
         self.faults = self.faults.with(Fault::Members);
-        if dice.chance(20) {
+        if rng.chance(20) {
             self.faults = self.faults.with(Fault::LogStall);
         }
         self
@@ -353,7 +353,7 @@ impl Plan {
 
     /// Enables changes of the replication factor in some seeds.
     fn copies(mut self) -> Self {
-        if Dice::new(self.seed, part::COPIES).chance(COPIES_PERCENT) {
+        if Rng::new(self.seed, part::COPIES).chance(COPIES_PERCENT) {
             self.faults = self.faults.with(Fault::Copies);
         }
         self
@@ -361,9 +361,9 @@ impl Plan {
 
     /// Adds a second keyspace to some seeds that change the replication factor. The two keyspaces change independently.
     fn neighbour(mut self) -> Self {
-        let code = self.faults.has(Fault::Upgrade) || self.faults.has(Fault::Quarantine);
-        let fits = self.faults.has(Fault::Copies) && Kind::PLAIN.contains(&self.workload) && !code;
-        if fits && Dice::new(self.seed, part::NEIGHBOUR).chance(NEIGHBOUR_PERCENT) {
+        let plugin_faults = self.faults.has(Fault::Upgrade) || self.faults.has(Fault::Quarantine);
+        let fits = self.faults.has(Fault::Copies) && Workload::PLAIN.contains(&self.workload) && !plugin_faults;
+        if fits && Rng::new(self.seed, part::NEIGHBOUR).chance(NEIGHBOUR_PERCENT) {
             self.neighbour = true;
             self.keys += 6;
         }
@@ -372,7 +372,7 @@ impl Plan {
 
     /// Enables upgrades and rollbacks of the keyspace's plugin in some seeds.
     fn upgrade(mut self) -> Self {
-        if Dice::new(self.seed, part::UPGRADE).chance(UPGRADE_PERCENT) {
+        if Rng::new(self.seed, part::UPGRADE).chance(UPGRADE_PERCENT) {
             self.faults = self.faults.with(Fault::Upgrade);
         }
         self
@@ -381,9 +381,9 @@ impl Plan {
     /// Limits anti-entropy messages to a few records in some seeds. Sessions then need many messages, as they do with
     /// millions of records.
     fn pages(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::PAGES);
-        if dice.chance(PAGES_PERCENT) {
-            self.limits.sync_message_bytes_max = dice.pick(&[1, 150, 400]);
+        let mut rng = Rng::new(self.seed, part::PAGES);
+        if rng.chance(PAGES_PERCENT) {
+            self.limits.sync_message_bytes_max = rng.pick(&[1, 150, 400]);
         }
         self
     }
@@ -391,9 +391,9 @@ impl Plan {
     /// Makes old owners keep a moved partition for a while in some seeds. A node may then own the partition again while
     /// it has stale data from before later writes and deletes.
     fn keeps(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::KEEPS);
-        if dice.chance(KEEPS_PERCENT) {
-            self.limits.move_keep_ms = dice.pick(&[50, 300, 2_000]);
+        let mut rng = Rng::new(self.seed, part::KEEPS);
+        if rng.chance(KEEPS_PERCENT) {
+            self.limits.move_keep_ms = rng.pick(&[50, 300, 2_000]);
         }
         self
     }
@@ -441,10 +441,10 @@ impl Plan {
     /// work is rare, so the run is cheap.
     #[must_use]
     pub fn month(seed: u64) -> Self {
-        let (mut dice, hour_ms) = (Dice::new(seed, part::MONTH), 3_600_000);
+        let (mut rng, hour_ms) = (Rng::new(seed, part::MONTH), 3_600_000);
         let hour_us = hour_ms * MS;
         let faults = [Fault::Kill, Fault::PowerCut, Fault::Cut, Fault::LogLag, Fault::Late];
-        let faults = faults.iter().copied().filter(|_| dice.chance(50)).fold(FaultSet::default(), FaultSet::with);
+        let faults = faults.iter().copied().filter(|_| rng.chance(50)).fold(FaultSet::default(), FaultSet::with);
         let gossip = GossipSettings {
             probe_period_ms: hour_ms,
             probe_timeout_ms: hour_ms / 10,
@@ -454,7 +454,7 @@ impl Plan {
             fanout: 2,
         };
         Self {
-            nodes: dice.between(4, 6),
+            nodes: rng.between(4, 6),
             spares: 0,
             quorums: (3, 2, 2),
             durability: Durability::Sync,
@@ -464,8 +464,8 @@ impl Plan {
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,
-            workload: Kind::Graves,
-            once: false,
+            workload: Workload::Tombstones,
+            delete_once: false,
             neighbour: false,
             lists: false,
             watched: false,
@@ -489,16 +489,16 @@ impl Plan {
             gossip,
             ..Self::draw(seed)
         }
-        .possible()
+        .normalize()
     }
 
     /// Returns the plan with fewer nodes, requests or faults.
     #[must_use]
-    pub fn cut(mut self, cuts: &Cuts) -> Self {
-        self.nodes = self.nodes.min(cuts.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
-        self.operations = self.operations.min(cuts.operations.unwrap_or(self.operations));
-        self.faults = self.faults.without(cuts.without);
-        self.possible()
+    pub fn reduce(mut self, reduction: &Reduction) -> Self {
+        self.nodes = self.nodes.min(reduction.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
+        self.operations = self.operations.min(reduction.operations.unwrap_or(self.operations));
+        self.faults = self.faults.without(reduction.without);
+        self.normalize()
     }
 
     /// Returns the plan with a deliberate bug.
@@ -520,7 +520,7 @@ impl Plan {
         self.nodes + self.spares
     }
 
-    fn possible(mut self) -> Self {
+    fn normalize(mut self) -> Self {
         if !self.faults.has(Fault::Members) {
             self.spares = 0;
         }
@@ -539,16 +539,16 @@ impl Plan {
 
     /// The command line that reproduces this run.
     #[must_use]
-    pub fn line(&self, cuts: &Cuts) -> String {
+    pub fn line(&self, reduction: &Reduction) -> String {
         let mut line = format!("mks-sim --seed {}", self.seed);
-        if let Some(nodes) = cuts.nodes {
+        if let Some(nodes) = reduction.nodes {
             line += &format!(" --nodes {nodes}");
         }
-        if let Some(operations) = cuts.operations {
+        if let Some(operations) = reduction.operations {
             line += &format!(" --operations {operations}");
         }
-        if cuts.without != FaultSet::default() {
-            line += &format!(" --without {}", cuts.without);
+        if reduction.without != FaultSet::default() {
+            line += &format!(" --without {}", reduction.without);
         }
         if let Some(mutation) = self.mutation {
             line += &format!(" --mutation {}", mutation.name());

@@ -1,9 +1,9 @@
 //! Simulates a rolling upgrade: machines get the new release one by one, under load.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::plan::{MS, Plan, part};
+use crate::rng::Rng;
 use crate::world::World;
 use mks_logic::cluster::{Entry, LEVEL};
 
@@ -14,7 +14,7 @@ impl Plan {
     /// Makes all machines begin with an older release in some seeds. Runs that send all deletes through node 1 are
     /// excluded, because they need that node to stay up.
     pub(crate) fn releases(mut self) -> Self {
-        if !self.once && Dice::new(self.seed, part::RELEASES).chance(RELEASES_PERCENT) {
+        if !self.delete_once && Rng::new(self.seed, part::RELEASES).chance(RELEASES_PERCENT) {
             self.faults = self.faults.with(Fault::Releases);
         }
         self
@@ -24,7 +24,7 @@ impl Plan {
 impl World {
     /// Restarts the next machine with the new release. The leader then raises the level if all members support it.
     pub(crate) fn upgrade(&mut self) {
-        let old = self.site.present().find(|machine| machine.level < LEVEL).map(|machine| machine.id);
+        let old = self.sim.present().find(|machine| machine.level < LEVEL).map(|machine| machine.id);
         if let Some(id) = old {
             self.machine(id).level = LEVEL;
             self.crash(id, false, 20 * MS);
@@ -35,10 +35,10 @@ impl World {
     }
 
     fn level_entry(&self) -> Option<Entry> {
-        let unasked = self.site.plan.mutation == Some(Mutation::LevelUnasked);
-        self.site.log.state.level_entry(|node, opening| {
-            let machine = self.site.machine(node);
-            let answers = machine.node.is_some() && machine.opening == opening;
+        let unasked = self.sim.plan.mutation == Some(Mutation::LevelUnasked);
+        self.sim.log.state.level_entry(|node, boot_id| {
+            let machine = self.sim.machine(node);
+            let answers = machine.node.is_some() && machine.boot_id == boot_id;
             if unasked { Some(LEVEL) } else { answers.then_some(machine.level) }
         })
     }

@@ -2,9 +2,9 @@
 
 use crate::fault::{Fault, FaultSet};
 use crate::history::Event;
-use crate::plan::{Cuts, DEADLINE_MS, MS, Plan};
-use crate::site::{Phase, Site};
-use crate::trace::Keep;
+use crate::plan::{DEADLINE_MS, MS, Plan, Reduction};
+use crate::sim_state::{Phase, SimState};
+use crate::trace::Retention;
 use crate::workloads::Known;
 use crate::world::World;
 use bytes::Bytes;
@@ -80,25 +80,25 @@ pub struct Outcome {
 
 /// Runs a plan from beginning to end, or to its first violation.
 #[must_use]
-pub fn run(plan: &Plan, keep: Keep) -> Outcome {
+pub fn run(plan: &Plan, keep: Retention) -> Outcome {
     let mut world = World::new(plan.clone(), keep);
     load(&mut world);
     if world.violation.is_none() {
         liveness(&mut world);
     }
     if world.violation.is_none() {
-        sealing(&mut world);
+        await_gc(&mut world);
     }
     world.end();
     world.report.runs = 1;
-    world.report.simulated_us = world.site.now_us - world.site.leaped_us;
-    world.report.checked = world.site.history.events.len() as u64;
+    world.report.simulated_us = world.sim.now_us - world.sim.skipped_us;
+    world.report.checked = world.sim.history.events.len() as u64;
     Outcome {
         violation: world.violation,
         report: world.report,
         hash: world.trace.hash(),
         lines: world.trace.lines.into(),
-        history: world.site.history.events,
+        history: world.sim.history.events,
     }
 }
 
@@ -107,8 +107,8 @@ const MOVES_MS_MAX: u64 = 60_000;
 
 /// Runs the load phase, until the clients have sent all planned requests or the time is up.
 fn load(world: &mut World) {
-    let ran_us = |world: &World| world.site.now_us - world.site.leaped_us;
-    let end = world.site.plan.load_us;
+    let ran_us = |world: &World| world.sim.now_us - world.sim.skipped_us;
+    let end = world.sim.plan.load_us;
     while ran_us(world) < end && world.violation.is_none() && !world.is_exhausted() {
         let step = (end - ran_us(world)).min(100 * MS);
         world.advance(step);
@@ -121,26 +121,26 @@ fn liveness(world: &mut World) {
     world.heal();
     // Failure detection, reconnects and deadlines need some time. Clocks that were ahead need none, because new writes
     // get higher timestamps.
-    let settle_ms = DEADLINE_MS + world.site.plan.gossip.announce_period_ms;
-    world.advance((settle_ms + 500) * MS);
-    let moves = world.site.plan.moves();
-    if world.site.plan.faults.has(Fault::BitFlip) {
+    let recovery_ms = DEADLINE_MS + world.sim.plan.gossip.announce_period_ms;
+    world.advance((recovery_ms + 500) * MS);
+    let moves = world.sim.plan.moves();
+    if world.sim.plan.faults.has(Fault::BitFlip) {
         // Wait for one full scrub. The loop below then waits until the corrupt records are restored from the other
         // owners.
-        world.advance(world.site.plan.limits.scrub_period_ms * MS);
+        world.advance(world.sim.plan.limits.scrub_period_ms * MS);
     }
-    let mends = |site: &Site| {
-        site.present().filter_map(|machine| machine.node.as_ref()).any(|node| node.scrub_figures().waiting > 0)
+    let restores = |sim: &SimState| {
+        sim.present().filter_map(|machine| machine.node.as_ref()).any(|node| node.scrub_stats().waiting > 0)
     };
-    let waits = |site: &Site| (moves && site.settled().is_err()) || mends(site);
-    let until = world.site.now_us + MOVES_MS_MAX * MS;
-    while waits(&world.site) && world.violation.is_none() && world.site.now_us < until {
+    let waits = |sim: &SimState| (moves && sim.check_stable().is_err()) || restores(sim);
+    let until = world.sim.now_us + MOVES_MS_MAX * MS;
+    while waits(&world.sim) && world.violation.is_none() && world.sim.now_us < until {
         world.advance(200 * MS);
     }
-    world.settled();
-    world.site.phase = Phase::Liveness;
-    let (keys, workload) = (world.site.keys.clone(), world.site.plan.workload);
-    let nodes: Vec<NodeId> = world.site.present().map(|machine| machine.id).collect();
+    world.check_recovered();
+    world.sim.phase = Phase::Liveness;
+    let (keys, workload) = (world.sim.keys.clone(), world.sim.plan.workload);
+    let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.end_watchers(&nodes);
     for (i, key) in keys.iter().enumerate() {
         let mine = |node: &&NodeId| i == 0 || node.0 % keys.len() as u64 == i as u64;
@@ -151,15 +151,15 @@ fn liveness(world: &mut World) {
             // Let background repair drain first, because it can fill the short disk queues of some plans.
             world.advance(20 * MS);
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
-            world.ask(node, (Request::new(workload.look(key.clone())), Vec::new()));
+            world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
             world.advance(20 * MS);
             // In a causal keyspace, the write carries the context of the preceding read.
-            let Known { context, saw } = world.clients.known(i);
+            let Known { context, observed } = world.clients.known(i);
             let put = Request { context, ..Request::new(workload.write(key.clone(), value)) };
-            let saw = if workload.is_typed() { Vec::new() } else { vec![saw] };
-            world.ask(node, (put, saw));
+            let observed = if workload.is_typed() { Vec::new() } else { vec![observed] };
+            world.send_and_wait(node, (put, observed));
             world.advance(20 * MS);
-            world.ask(node, (Request::new(workload.look(key.clone())), Vec::new()));
+            world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
         }
     }
     world.advance((DEADLINE_MS + 200) * MS);
@@ -168,10 +168,10 @@ fn liveness(world: &mut World) {
         world.repair_all(&nodes);
     }
     if workload.is_merged() {
-        world.site.last_looks_us = world.site.now_us;
+        world.sim.final_reads_us = world.sim.now_us;
         for (key, node) in keys.iter().flat_map(|key| nodes.iter().map(move |node| (key, *node))) {
             if world.violation.is_none() {
-                world.ask(node, (Request::new(workload.look(key.clone())), Vec::new()));
+                world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
             }
         }
         world.advance((DEADLINE_MS + 200) * MS);
@@ -179,36 +179,36 @@ fn liveness(world: &mut World) {
 }
 
 /// The time limit for tombstone GC to reach an epoch, counted from the start of the second epoch after it.
-const SEALS_MS_MAX: u64 = 30_000;
+const GC_MS_MAX: u64 = 30_000;
 
 /// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their
 /// tombstones.
-fn sealing(world: &mut World) {
-    let goal = world.site.log.state.epoch;
-    while world.site.log.state.epoch.0 < goal.0 + 2 && world.violation.is_none() {
+fn await_gc(world: &mut World) {
+    let goal = world.sim.log.state.epoch;
+    while world.sim.log.state.epoch.0 < goal.0 + 2 && world.violation.is_none() {
         world.advance(100 * MS);
     }
-    world.site.seal_goal = Some(goal);
+    world.sim.gc_goal = Some(goal);
     // Plans with long retry intervals need more time.
-    let seals_ms_max = SEALS_MS_MAX.max(50 * world.site.plan.limits.move_retry_ms);
-    let until = world.site.now_us + seals_ms_max * MS;
-    while world.site.unsealed().is_some() && world.violation.is_none() && world.site.now_us < until {
+    let gc_ms_max = GC_MS_MAX.max(50 * world.sim.plan.limits.move_retry_ms);
+    let until = world.sim.now_us + gc_ms_max * MS;
+    while world.sim.pending_gc().is_some() && world.violation.is_none() && world.sim.now_us < until {
         world.advance(100 * MS);
     }
 }
 
 /// Searches for the smallest run that still fails: fewer nodes, fewer fault classes, fewer operations.
 #[must_use]
-pub fn shrink(plan: &Plan, begin: &Cuts) -> Cuts {
+pub fn shrink(plan: &Plan, begin: &Reduction) -> Reduction {
     let mut best = begin.clone();
     let mut left = SHRINK_RUNS_MAX;
-    let mut fails = |cuts: &Cuts| {
+    let mut fails = |reduction: &Reduction| {
         left = left.saturating_sub(1);
-        left > 0 && run(&plan.clone().cut(cuts), Keep::Nothing).violation.is_some()
+        left > 0 && run(&plan.clone().reduce(reduction), Retention::Nothing).violation.is_some()
     };
     loop {
         let before = best.clone();
-        for candidate in smaller(&plan.clone().cut(&best), &best) {
+        for candidate in smaller(&plan.clone().reduce(&best), &best) {
             if fails(&candidate) {
                 best = candidate;
                 break;
@@ -221,21 +221,21 @@ pub fn shrink(plan: &Plan, begin: &Cuts) -> Cuts {
 }
 
 /// Returns reductions that each make the plan one step smaller.
-fn smaller(plan: &Plan, cuts: &Cuts) -> Vec<Cuts> {
+fn smaller(plan: &Plan, reduction: &Reduction) -> Vec<Reduction> {
     let mut all = Vec::new();
-    let without = |faults: FaultSet| Cuts { without: faults, ..cuts.clone() };
+    let without = |faults: FaultSet| Reduction { without: faults, ..reduction.clone() };
     if plan.faults != FaultSet::default() {
-        all.push(without(Fault::ALL.iter().fold(cuts.without, |set, fault| set.with(*fault))));
+        all.push(without(Fault::ALL.iter().fold(reduction.without, |set, fault| set.with(*fault))));
     }
-    all.extend(plan.faults.iter().map(|fault| without(cuts.without.with(fault))));
+    all.extend(plan.faults.iter().map(|fault| without(reduction.without.with(fault))));
     for part in [2, 4] {
         let operations = plan.operations - plan.operations.div_ceil(part);
         if operations > 0 && operations < plan.operations {
-            all.push(Cuts { operations: Some(operations), ..cuts.clone() });
+            all.push(Reduction { operations: Some(operations), ..reduction.clone() });
         }
     }
     if plan.nodes > u64::from(plan.quorums.0).max(3) {
-        all.push(Cuts { nodes: Some(plan.nodes - 1), ..cuts.clone() });
+        all.push(Reduction { nodes: Some(plan.nodes - 1), ..reduction.clone() });
     }
     all
 }

@@ -2,11 +2,11 @@
 //!
 //! These reads may miss the writes of other clients, so the history does not record them.
 
-use crate::clients::Asked;
-use crate::dice::Dice;
+use crate::clients::PendingRequest;
 use crate::log::PARTITION_BITS;
 use crate::mutation::Mutation;
 use crate::plan::{Plan, part};
+use crate::rng::Rng;
 use crate::world::World;
 use mks_logic::model::id::Key;
 use mks_logic::model::time::Hlc;
@@ -26,7 +26,7 @@ pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
 /// The sessions of a run.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    dice: Dice,
+    rng: Rng,
     /// Indexed by client; empty in runs without sessions.
     clients: Vec<SessionClient>,
     /// Indexed by ticket, relative to the start of `TICKETS`.
@@ -51,14 +51,14 @@ pub struct SessionRead {
     /// The lowest timestamp that the read may return.
     pub promised: Hlc,
     /// When the read began, the GC watermark on every node covered `promised`.
-    pub was_sealed: bool,
+    pub below_watermark: bool,
 }
 
 impl Sessions {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let mut dice = Dice::new(plan.seed, part::SESSIONS);
-        let count = if plan.last_write_wins() && dice.chance(SESSIONS_PERCENT) { plan.clients } else { 0 };
-        Self { dice, clients: vec![SessionClient::default(); count], reads: Vec::new() }
+        let mut rng = Rng::new(plan.seed, part::SESSIONS);
+        let count = if plan.last_write_wins() && rng.chance(SESSIONS_PERCENT) { plan.clients } else { 0 };
+        Self { rng, clients: vec![SessionClient::default(); count], reads: Vec::new() }
     }
 
     /// The token that a client sends with its requests.
@@ -98,36 +98,36 @@ impl SessionClient {
 
 impl World {
     /// Records a reply in the client's session, and starts a read with the session's token.
-    pub(crate) fn continue_session(&mut self, asked: &Asked, answers: &[(usize, Reply)]) {
-        let (site, Sessions { dice, clients, reads }) = (&self.site, &mut self.sessions);
-        let Some(client) = asked.client.filter(|_| !clients.is_empty()) else { return };
+    pub(crate) fn continue_session(&mut self, pending: &PendingRequest, answers: &[(usize, Reply)]) {
+        let (sim, Sessions { rng, clients, reads }) = (&self.sim, &mut self.sessions);
+        let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };
         let session = &mut clients[client];
         // Pages add no keys to a token.
-        if !matches!(asked.request.operation, Operation::List(_)) {
+        if !matches!(pending.request.operation, Operation::List(_)) {
             for (event, reply) in answers {
-                session.note(&site.keys[site.history.events[*event].key], reply, &site.plan);
+                session.note(&sim.keys[sim.history.events[*event].key], reply, &sim.plan);
             }
         }
-        let Some(node) = site.any_upgraded(dice) else { return };
-        let any = &site.keys[dice.below(site.keys.len() as u64) as usize];
-        let key = asked.request.operation.key().filter(|_| dice.chance(50)).unwrap_or(any).clone();
+        let Some(node) = sim.any_upgraded(rng) else { return };
+        let any = &sim.keys[rng.below(sim.keys.len() as u64) as usize];
+        let key = pending.request.operation.key().filter(|_| rng.chance(50)).unwrap_or(any).clone();
         let promised = session.seen(&key).or_else(|| session.durable.get(&key).copied()).unwrap_or_default();
         let partition = key.place(PARTITION_BITS).partition;
-        let was_sealed = site.machines.iter().all(|machine| promised <= machine.state.sealed(partition).clock);
+        let below_watermark = sim.machines.iter().all(|machine| promised <= machine.state.watermark(partition).clock);
         let mut token = session.token.clone();
-        let is_purged = site.keys.iter().position(|known| *known == key).is_some_and(|at| site.is_purged(at, promised));
-        if is_purged && site.plan.mutation == Some(Mutation::SessionWaitsForPurged) {
+        let is_purged = sim.keys.iter().position(|known| *known == key).is_some_and(|at| sim.is_purged(at, promised));
+        if is_purged && sim.plan.mutation == Some(Mutation::SessionWaitsForPurged) {
             token.read(&key, Hlc::LAST);
         }
         let ticket = Ticket(TICKETS.start + reads.len() as u64);
-        reads.push(SessionRead { client, key: key.clone(), promised, was_sealed });
+        reads.push(SessionRead { client, key: key.clone(), promised, below_watermark });
         let get = Request::new(Operation::Get { key });
         self.submit_soon(node, ticket, Request { quorum: Some(1), session: Some(Box::new(token)), ..get });
     }
 
     pub(crate) fn session_read(&mut self, ticket: Ticket, reply: &Reply) {
         let read = self.sessions.reads[(ticket.0 - TICKETS.start) as usize].clone();
-        self.check(|invariant, site| invariant.read_in_session(site, &read, reply));
-        self.sessions.clients[read.client].note(&read.key, reply, &self.site.plan);
+        self.check(|invariant, sim| invariant.read_in_session(sim, &read, reply));
+        self.sessions.clients[read.client].note(&read.key, reply, &self.sim.plan);
     }
 }

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// How much of the trace is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Keep {
+pub enum Retention {
     /// The fastest setting.
     #[default]
     Nothing,
@@ -17,7 +17,7 @@ pub enum Keep {
 
 #[derive(Debug, Default)]
 pub struct Trace {
-    keep: Keep,
+    keep: Retention,
     hash: DefaultHasher,
     /// The last lines, oldest first.
     pub lines: VecDeque<String>,
@@ -25,18 +25,18 @@ pub struct Trace {
 
 impl Trace {
     #[must_use]
-    pub fn new(keep: Keep) -> Self {
+    pub fn new(keep: Retention) -> Self {
         Self { keep, ..Self::default() }
     }
 
     /// Appends a line. `line` is not called if nothing is recorded.
     pub fn line(&mut self, at_us: u64, line: impl FnOnce() -> String) {
-        if self.keep == Keep::Nothing {
+        if self.keep == Retention::Nothing {
             return;
         }
         let line = format!("{:>9}.{:03} {}", at_us / 1_000, at_us % 1_000, short(&line()));
         line.hash(&mut self.hash);
-        if let Keep::Lines(max) = self.keep {
+        if let Retention::Lines(max) = self.keep {
             if self.lines.len() >= max {
                 self.lines.pop_front();
             }

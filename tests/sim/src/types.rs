@@ -9,8 +9,8 @@ use mks_logic::model::id::Dot;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const COUNTER_CODE: ResolverHash = ResolverHash([3; 32]);
-pub const SET_CODE: ResolverHash = ResolverHash([4; 32]);
+pub const COUNTER_PLUGIN: ResolverHash = ResolverHash([3; 32]);
+pub const SET_PLUGIN: ResolverHash = ResolverHash([4; 32]);
 
 /// A node id and an incarnation.
 type Actor = (u64, u64);
@@ -23,16 +23,16 @@ struct Counter(BTreeMap<Actor, Vec<u64>>);
 #[derive(Default)]
 struct Set {
     elements: BTreeSet<(u64, Actor, u64)>,
-    heard: BTreeMap<Actor, u64>,
+    seen: BTreeMap<Actor, u64>,
 }
 
 /// Joins `states` and applies an operation to the result.
 ///
 /// # Errors
 /// If a state or the operation is malformed.
-pub fn apply(code: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -> Result<NewState, TypeError> {
+pub fn apply(plugin: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -> Result<NewState, TypeError> {
     let actor = (dot.node.0, dot.incarnation.0);
-    let state = if code == COUNTER_CODE {
+    let state = if plugin == COUNTER_PLUGIN {
         let mut counter = Counter::join(states)?;
         counter.0.entry(actor).or_default().push(number(operation)?);
         counter.bytes()
@@ -41,7 +41,7 @@ pub fn apply(code: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -
         let (word, element) = operation.split_first().ok_or_else(malformed)?;
         let element = number(element)?;
         if *word == b'+' {
-            set.heard.insert(actor, dot.counter);
+            set.seen.insert(actor, dot.counter);
             set.elements.insert((element, actor, dot.counter));
         } else {
             set.elements.retain(|(known, ..)| *known != element);
@@ -55,16 +55,16 @@ pub fn apply(code: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8]) -
 ///
 /// # Errors
 /// If a state is malformed.
-pub fn join(code: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
-    if code == COUNTER_CODE { Ok(Counter::join(states)?.bytes()) } else { Ok(Set::join(states)?.bytes()) }
+pub fn join(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
+    if plugin == COUNTER_PLUGIN { Ok(Counter::join(states)?.bytes()) } else { Ok(Set::join(states)?.bytes()) }
 }
 
 /// Returns all operations of a counter, or all elements of a set, as eight bytes each.
 ///
 /// # Errors
 /// If a state is malformed.
-pub fn view(code: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
-    let shown: Vec<u64> = if code == COUNTER_CODE {
+pub fn view(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
+    let shown: Vec<u64> = if plugin == COUNTER_PLUGIN {
         Counter::join(states)?.0.into_values().flatten().collect()
     } else {
         Set::join(states)?.elements.into_iter().map(|(element, ..)| element).collect()
@@ -94,7 +94,7 @@ impl Counter {
         let row = |((node, incarnation), list): (Actor, Vec<u64>)| {
             [node, incarnation, list.len() as u64].into_iter().chain(list).collect::<Vec<u64>>()
         };
-        written(self.0.into_iter().flat_map(row))
+        encode(self.0.into_iter().flat_map(row))
     }
 }
 
@@ -103,14 +103,14 @@ impl Set {
         let mut joined = Self::default();
         for state in states {
             let other = Self::read(state)?;
-            let heard = |set: &Self, actor: &Actor, counter: u64| set.heard.get(actor).is_some_and(|h| *h >= counter);
+            let has_seen = |set: &Self, actor: &Actor, counter: u64| set.seen.get(actor).is_some_and(|h| *h >= counter);
             let stays = |one: &Self, other: &Self| -> Vec<(u64, Actor, u64)> {
-                let stays = |add: &&(u64, Actor, u64)| other.elements.contains(*add) || !heard(other, &add.1, add.2);
+                let stays = |add: &&(u64, Actor, u64)| other.elements.contains(*add) || !has_seen(other, &add.1, add.2);
                 one.elements.iter().filter(stays).copied().collect()
             };
             joined.elements = stays(&joined, &other).into_iter().chain(stays(&other, &joined)).collect();
-            for (actor, counter) in other.heard {
-                let known = joined.heard.entry(actor).or_default();
+            for (actor, counter) in other.seen {
+                let known = joined.seen.entry(actor).or_default();
                 *known = counter.max(*known);
             }
         }
@@ -123,7 +123,7 @@ impl Set {
         let mut set = Self::default();
         for _ in 0..next()? {
             let actor = (next()?, next()?);
-            set.heard.insert(actor, next()?);
+            set.seen.insert(actor, next()?);
         }
         for _ in 0..next()? {
             set.elements.insert((next()?, (next()?, next()?), next()?));
@@ -132,10 +132,10 @@ impl Set {
     }
 
     fn bytes(self) -> Bytes {
-        let heard = self.heard.iter().flat_map(|((node, incarnation), last)| [*node, *incarnation, *last]);
+        let seen = self.seen.iter().flat_map(|((node, incarnation), last)| [*node, *incarnation, *last]);
         let adds = self.elements.iter().flat_map(|(element, actor, counter)| [*element, actor.0, actor.1, *counter]);
-        let counts = [self.heard.len() as u64, self.elements.len() as u64];
-        written(std::iter::once(counts[0]).chain(heard).chain([counts[1]]).chain(adds))
+        let counts = [self.seen.len() as u64, self.elements.len() as u64];
+        encode(std::iter::once(counts[0]).chain(seen).chain([counts[1]]).chain(adds))
     }
 }
 
@@ -151,6 +151,6 @@ fn numbers(bytes: &[u8]) -> Result<Vec<u64>, TypeError> {
     bytes.chunks(8).map(number).collect()
 }
 
-fn written(numbers: impl Iterator<Item = u64>) -> Bytes {
+fn encode(numbers: impl Iterator<Item = u64>) -> Bytes {
     numbers.flat_map(u64::to_be_bytes).collect::<Vec<u8>>().into()
 }

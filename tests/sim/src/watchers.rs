@@ -3,12 +3,12 @@
 //! Watchers switch nodes, lose their connection, and resume with their last token. After the faults, each copy is
 //! recorded as a quorum read, so all invariants about reads check the copy.
 
-use crate::dice::Dice;
 use crate::fault::Fault;
 use crate::log::PARTITION_BITS;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, Plan, part};
-use crate::site::{Phase, Site};
+use crate::rng::Rng;
+use crate::sim_state::{Phase, SimState};
 use crate::world::{Event, World};
 use mks_logic::coordinator::subscription::{Notice, Subscription};
 use mks_logic::model::id::{Epoch, Key, NodeId};
@@ -35,13 +35,13 @@ impl Plan {
     /// Adds watchers to some seeds. Seeds with resolver faults get none, because a copy would keep the unresolved
     /// siblings.
     pub(crate) fn watchers(mut self) -> Self {
-        let mut dice = Dice::new(self.seed, part::WATCHERS);
+        let mut rng = Rng::new(self.seed, part::WATCHERS);
         let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
-        let has_room = self.limits.operations_max == Limits::default().operations_max;
-        if resolves && has_room && dice.chance(WATCHED_PERCENT) {
+        let has_capacity = self.limits.operations_max == Limits::default().operations_max;
+        if resolves && has_capacity && rng.chance(WATCHED_PERCENT) {
             self.watched = true;
-            self.limits.change_log_bytes_max = dice.pick(&[200, 1_000, 1 << 20]);
-            self.limits.page_records_max = dice.pick(&[1, 2, 1_000]);
+            self.limits.change_log_bytes_max = rng.pick(&[200, 1_000, 1 << 20]);
+            self.limits.page_records_max = rng.pick(&[1, 2, 1_000]);
         }
         self
     }
@@ -50,7 +50,7 @@ impl Plan {
 /// One watching client, with the state that its node keeps for the watch.
 #[derive(Debug)]
 pub(crate) struct Watcher {
-    dice: Dice,
+    rng: Rng,
     subscription: Subscription,
     /// The progress of each poll of the subscription.
     partitions: Vec<Progress>,
@@ -72,14 +72,14 @@ struct Progress {
 }
 
 impl Watcher {
-    fn new(number: usize, site: &Site) -> Self {
-        let mut dice = Dice::new(site.plan.seed, part::WATCHERS + ((1 + number as u64) << 32));
-        let key = &site.keys[dice.below(site.keys.len() as u64) as usize];
+    fn new(number: usize, sim: &SimState) -> Self {
+        let mut rng = Rng::new(sim.plan.seed, part::WATCHERS + ((1 + number as u64) << 32));
+        let key = &sim.keys[rng.below(sim.keys.len() as u64) as usize];
         let partition_of = |key: &Key| key.place(PARTITION_BITS).partition;
-        let spans = match dice.below(100) {
+        let spans = match rng.below(100) {
             0..40 => vec![Span::of_partition(key.keyspace, partition_of(key))],
             40..70 => {
-                let keys = site.keys.iter().filter(|other| other.keyspace == key.keyspace);
+                let keys = sim.keys.iter().filter(|other| other.keyspace == key.keyspace);
                 let partitions: BTreeSet<_> = keys.map(partition_of).collect();
                 partitions.into_iter().map(|partition| Span::of_partition(key.keyspace, partition)).collect()
             }
@@ -88,7 +88,7 @@ impl Watcher {
         let poll = |span| Poll { span, show: Show::Values, cursor: Cursor::new(true), waits: false };
         let token: Vec<Poll> = spans.into_iter().map(poll).collect();
         Self {
-            dice,
+            rng,
             subscription: Subscription::new(token.clone(), 0),
             partitions: vec![Progress::default(); token.len()],
             last_ticket: Ticket(TICKETS.start + number as u64),
@@ -107,7 +107,7 @@ impl Watcher {
         }
         match (mutation, &mut polled.cursor) {
             (Some(Mutation::FollowSkips), Cursor { source: Some(source), .. }) if polled.more => source.position += 1,
-            (Some(Mutation::SinceEarly), Cursor { since: Since::Sealed(epoch), .. }) => *epoch = Epoch(epoch.0 + 8),
+            (Some(Mutation::SinceEarly), Cursor { since: Since::Watermark(epoch), .. }) => *epoch = Epoch(epoch.0 + 8),
             (Some(Mutation::PurgedUnseen), _) => polled.reset = false,
             _ => {}
         }
@@ -136,8 +136,8 @@ impl Watcher {
 
 impl World {
     pub(crate) fn start_watchers(&mut self) {
-        for number in 0..if self.site.plan.watched { WATCHERS } else { 0 } {
-            self.watchers.push(Watcher::new(number, &self.site));
+        for number in 0..if self.sim.plan.watched { WATCHERS } else { 0 } {
+            self.watchers.push(Watcher::new(number, &self.sim));
             self.read_after(number, 50 * MS);
         }
     }
@@ -170,17 +170,17 @@ impl World {
         // A killed node never answers, so the poll is repeated after its deadline.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
-        watcher.partitions[index].sent_us = self.site.now_us;
+        watcher.partitions[index].sent_us = self.sim.now_us;
         let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
-        if let Some(node) = self.site.any_upgraded(&mut watcher.dice) {
+        if let Some(node) = self.sim.any_upgraded(&mut watcher.rng) {
             self.submit(node, ticket, request);
         }
     }
 
     pub(crate) fn polled(&mut self, ticket: Ticket, reply: &Reply) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        let (watcher, plan, now_us) = (&mut self.watchers[number], &self.site.plan, self.site.now_us);
-        let disconnects = self.site.phase == Phase::Safety && watcher.dice.chance(4);
+        let (watcher, plan, now_us) = (&mut self.watchers[number], &self.sim.plan, self.sim.now_us);
+        let disconnects = self.sim.phase == Phase::Safety && watcher.rng.chance(4);
         match reply {
             _ if disconnects => {
                 if let (Some(Mutation::TokenAhead), Ok(Answer::Polled(polled))) = (plan.mutation, reply) {
@@ -188,18 +188,18 @@ impl World {
                 }
                 watcher.subscription = Subscription::new(watcher.token.clone(), now_us);
                 watcher.partitions.iter_mut().for_each(|poll| poll.ticket = None);
-                let pause_us = watcher.dice.between(MS, plan.load_us);
+                let pause_us = watcher.rng.between(MS, plan.load_us);
                 self.read_after(number, pause_us);
             }
             Ok(Answer::Polled(polled)) => {
                 watcher.partitions[index].ticket = None;
                 watcher.answered(now_us, index, Polled::clone(polled), plan.mutation);
-                let pause_us = watcher.dice.between(10, 10 * MS);
+                let pause_us = watcher.rng.between(10, 10 * MS);
                 if watcher.subscription.polls()[index].waits {
                     self.poll_after((number, index), pause_us);
                 }
                 self.read_after(number, pause_us);
-                self.check(|invariant, site| invariant.polled(site, number, polled));
+                self.check(|invariant, sim| invariant.polled(sim, number, polled));
             }
             _ => drop(self.poll_after((number, index), 100 * MS)),
         }
@@ -208,11 +208,11 @@ impl World {
     /// Lets the owners converge and the watchers catch up. Then checks each watcher's copy as if it were the reply to a
     /// scan.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
-        if self.watchers.is_empty() || self.site.present().any(|machine| machine.level == 0) {
+        if self.watchers.is_empty() || self.sim.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();
         }
         self.repair_all(nodes);
-        let begun_us = self.site.now_us;
+        let begun_us = self.sim.now_us;
         let polls = self.watchers.iter().flat_map(|watcher| &watcher.partitions);
         for ticket in polls.filter_map(|poll| poll.ticket).collect::<Vec<_>>() {
             self.schedule(0, Event::Poll(ticket));
@@ -220,14 +220,14 @@ impl World {
         let is_behind = |watcher: &&Watcher| watcher.partitions.iter().any(|poll| poll.current_us < begun_us);
         let behind = |world: &Self| world.watchers.iter().filter(is_behind).count();
         self.advance_while(begun_us + CATCH_UP_MS * MS, |world| behind(world) > 0);
-        self.site.watchers_behind = behind(self);
+        self.sim.watchers_behind = behind(self);
         for watcher in std::mem::take(&mut self.watchers) {
             for Poll { span, .. } in watcher.token {
-                let copied = watcher.copy.iter().filter(|(engine_key, _)| span.holds(engine_key));
+                let copied = watcher.copy.iter().filter(|(engine_key, _)| span.contains(engine_key));
                 let found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
                 let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
                 let request = Request::new(Operation::List(listing));
-                let ticket = self.clients.ask(None, nodes[0], (request, Vec::new()), &mut self.site);
+                let ticket = self.clients.register(None, nodes[0], (request, Vec::new()), &mut self.sim);
                 let count = found.len() as u64;
                 self.replied(nodes[0], ticket, &Ok(Answer::Listed { found, count, rest: None, read_bytes: 0 }));
             }

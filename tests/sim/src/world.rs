@@ -1,9 +1,9 @@
 //! The discrete-event loop: runs events in time order, passes inputs to nodes, and executes their effects.
 
 use crate::clients::Clients;
-use crate::dice::Dice;
 use crate::fault::Fault;
-use crate::history::{History, Saw};
+use crate::history::{History, Observed};
+use crate::inject::FaultEnd;
 use crate::invariants::{self, Invariant, Verdict};
 use crate::lists;
 use crate::log::{self, KEYSPACE, Log, NEIGHBOUR, PARTITION_BITS};
@@ -11,12 +11,12 @@ use crate::machine::Machine;
 use crate::mutation::Mutation;
 use crate::network::{Frame, Network};
 use crate::plan::{MS, Plan, part};
-use crate::rules::Rules;
+use crate::plugins::MockPlugins;
+use crate::rng::Rng;
 use crate::run::{Report, Violation};
 use crate::sessions::Sessions;
-use crate::site::{Phase, Site};
-use crate::trace::{Keep, Trace};
-use crate::trouble::End;
+use crate::sim_state::{Phase, SimState};
+use crate::trace::{Retention, Trace};
 use crate::watchers::Watcher;
 use bytes::Bytes;
 use mks_logic::cluster::Entry;
@@ -38,7 +38,7 @@ pub(crate) enum Event {
         to: NodeId,
         connection: u32,
         /// The boot id of the receiver at the time of sending.
-        opening: u128,
+        boot_id: u128,
         clock: Clocks,
         frame: Frame,
     },
@@ -46,7 +46,7 @@ pub(crate) enum Event {
     Late {
         from: NodeId,
         to: NodeId,
-        opening: u128,
+        boot_id: u128,
         clock: Clocks,
         message: Box<Message>,
     },
@@ -54,7 +54,7 @@ pub(crate) enum Event {
     Broken {
         from: NodeId,
         to: NodeId,
-        opening: u128,
+        boot_id: u128,
     },
     Connect {
         from: NodeId,
@@ -68,7 +68,7 @@ pub(crate) enum Event {
     },
     Local {
         node: NodeId,
-        opening: u128,
+        boot_id: u128,
         what: Local,
     },
     /// A node receives the entries of the epoch log before the index `upto`.
@@ -92,12 +92,12 @@ pub(crate) enum Event {
     /// The epoch timer fires.
     Epoch,
     /// All clocks skip this many microseconds, in which nothing happens.
-    Leap(u64),
+    SkipTime(u64),
     /// One machine is switched off for [`Plan::away_us`].
     Away,
     /// Cuts a link: sender, receiver, duration in microseconds, and a random number.
     Cut(NodeId, NodeId, u64, u64),
-    End(End),
+    FaultEnd(FaultEnd),
 }
 
 /// An event for one process. The event is dropped if the process has crashed in the meantime.
@@ -137,7 +137,7 @@ impl Ord for Timed {
 }
 
 /// Returns a key of the second keyspace that is in the same partition as `key`.
-fn beside(key: &Key) -> Key {
+fn neighbour_key(key: &Key) -> Key {
     let partition = key.place(PARTITION_BITS).partition;
     let name = |i: u64| [&key.partition_key, format!(" beside {i}").as_bytes()].concat().into();
     let other = |i: u64| Key { keyspace: NEIGHBOUR, partition_key: name(i), ..key.clone() };
@@ -147,7 +147,7 @@ fn beside(key: &Key) -> Key {
 /// One simulation run: the cluster, its clients, the event queue and the invariants.
 #[expect(missing_debug_implementations, reason = "it holds invariants of all kinds")]
 pub struct World {
-    pub site: Site,
+    pub sim: SimState,
     pub clients: Clients,
     pub report: Report,
     pub trace: Trace,
@@ -156,9 +156,9 @@ pub struct World {
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) net: Network,
-    pub(crate) fault_dice: Vec<Dice>,
-    pub(crate) dice: Dice,
-    pub(crate) node_dice: Dice,
+    pub(crate) fault_rngs: Vec<Rng>,
+    pub(crate) rng: Rng,
+    pub(crate) node_rng: Rng,
     pub(crate) heap: BinaryHeap<Timed>,
     scheduled: u64,
     invariants: Vec<Box<dyn Invariant>>,
@@ -168,10 +168,10 @@ pub struct World {
 impl World {
     /// Creates a formed cluster whose processes have just started.
     #[must_use]
-    pub fn new(plan: Plan, keep: Keep) -> Self {
-        let birth = log::begin(&plan);
+    pub fn new(plan: Plan, keep: Retention) -> Self {
+        let initial_state = log::begin(&plan);
         let seed = plan.seed;
-        let machine = |id| Machine { gone: id > plan.nodes, ..Machine::new(NodeId(id), Arc::clone(&birth), 0) };
+        let machine = |id| Machine { gone: id > plan.nodes, ..Machine::new(NodeId(id), Arc::clone(&initial_state), 0) };
         let machines = (1..=plan.machines()).map(machine).collect();
         let first = |i: u64| Key {
             keyspace: KEYSPACE,
@@ -180,30 +180,30 @@ impl World {
         };
         let key = |i: u64| match i % 2 {
             _ if plan.lists => lists::key(i),
-            1 if plan.neighbour => beside(&first(i)),
+            1 if plan.neighbour => neighbour_key(&first(i)),
             _ => first(i),
         };
-        let site = Site {
+        let sim = SimState {
             now_us: 0,
             phase: Phase::Safety,
             machines,
-            log: Log { state: Arc::clone(&birth), ..Log::default() },
-            birth,
+            log: Log { state: Arc::clone(&initial_state), ..Log::default() },
+            initial_state,
             keys: (0..plan.keys).map(key).collect(),
             history: History::default(),
             waiting: 0,
             watchers_behind: 0,
-            buried: false,
+            node_lost: false,
             many_ahead: false,
-            w_least: plan.quorums.2,
-            leaped_us: 0,
+            w_min: plan.quorums.2,
+            skipped_us: 0,
             purged: BTreeMap::new(),
-            seal_goal: None,
+            gc_goal: None,
             healed_us: u64::MAX,
-            last_looks_us: u64::MAX,
+            final_reads_us: u64::MAX,
             plan,
         };
-        let plan = &site.plan;
+        let plan = &sim.plan;
         let mut world = Self {
             clients: Clients::new(plan),
             report: Report::default(),
@@ -212,37 +212,37 @@ impl World {
             sessions: Sessions::new(plan),
             watchers: Vec::new(),
             net: Network::new(plan.machines() as usize),
-            fault_dice: (0..Fault::ALL.len() as u64).map(|i| Dice::new(seed, part::FAULTS + i)).collect(),
-            dice: Dice::new(seed, part::NET),
-            node_dice: Dice::new(seed, part::NODES),
+            fault_rngs: (0..Fault::ALL.len() as u64).map(|i| Rng::new(seed, part::FAULTS + i)).collect(),
+            rng: Rng::new(seed, part::NET),
+            node_rng: Rng::new(seed, part::NODES),
             heap: BinaryHeap::new(),
             scheduled: 0,
             invariants: invariants::all(),
             effects: Vec::new(),
-            site,
+            sim,
         };
         world.begin();
         world
     }
 
     fn begin(&mut self) {
-        let plan = self.site.plan.clone();
+        let plan = self.sim.plan.clone();
         self.note(|| plan.to_string());
         for id in (1..=plan.nodes).map(NodeId) {
-            let (rules, mut dice) = (self.healthy(id), Dice::new(plan.seed, part::NODES + (id.0 << 8)));
+            let (plugins, mut rng) = (self.healthy_plugins(id), Rng::new(plan.seed, part::NODES + (id.0 << 8)));
             let machine = self.machine(id);
             machine.level = if plan.faults.has(Fault::Releases) { 0 } else { machine.level };
-            machine.rules = rules;
+            machine.plugins = plugins;
             if plan.faults.has(Fault::Skew) {
-                machine.skew_ms = dice.around(plan.skew_ms);
+                machine.skew_ms = rng.around(plan.skew_ms);
             }
             if plan.faults.has(Fault::Drift) {
-                machine.drift = dice.around(1_000);
+                machine.drift = rng.around(1_000);
             }
             if plan.mutation == Some(Mutation::NoSync) {
-                machine.disk.lie();
+                machine.disk.skip_fsyncs();
             }
-            self.open_sums(id);
+            self.open_digests(id);
             self.open(id);
         }
         for client in 0..plan.clients {
@@ -255,7 +255,7 @@ impl World {
             self.schedule((plan.load_us - plan.away_us) / 2, Event::Away);
         }
         for fault in plan.faults.iter() {
-            let first = self.fault_dice[fault as usize].between(30 * MS, plan.every_us + 60 * MS);
+            let first = self.fault_rngs[fault as usize].between(30 * MS, plan.every_us + 60 * MS);
             let rate = matches!(fault, Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late);
             if rate {
                 self.report.count(fault);
@@ -266,40 +266,40 @@ impl World {
     }
 
     /// The plugins of a node that has no injected fault.
-    pub(crate) fn healthy(&self, id: NodeId) -> Rules {
-        let wrong = self.site.plan.mutation == Some(Mutation::WrongWinner) && id == NodeId(1);
-        if wrong { Rules::Wrong } else { Rules::Work }
+    pub(crate) fn healthy_plugins(&self, id: NodeId) -> MockPlugins {
+        let wrong = self.sim.plan.mutation == Some(Mutation::WrongWinner) && id == NodeId(1);
+        if wrong { MockPlugins::Wrong } else { MockPlugins::Healthy }
     }
 
     /// Whether the clients have sent all planned requests and received all replies.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        self.clients.asked >= self.site.plan.operations && self.clients.waiting() == 0
+        self.clients.sent >= self.sim.plan.operations && self.clients.waiting() == 0
     }
 
     /// Runs the simulation for `for_us` microseconds, or until the first violation.
     pub fn advance(&mut self, for_us: u64) {
-        let end = self.site.now_us + for_us;
+        let end = self.sim.now_us + for_us;
         self.advance_while(end, |_| true);
     }
 
-    pub(crate) fn advance_while(&mut self, end: u64, goes_on: impl Fn(&Self) -> bool) {
-        while self.violation.is_none() && goes_on(self) {
+    pub(crate) fn advance_while(&mut self, end: u64, condition: impl Fn(&Self) -> bool) {
+        while self.violation.is_none() && condition(self) {
             let wake = |m: &Machine| (m.wake_us.max(m.paused_until), m.id);
-            let wake = self.site.machines.iter().filter(|m| m.wake_us < u64::MAX).map(wake).min();
+            let wake = self.sim.machines.iter().filter(|m| m.wake_us < u64::MAX).map(wake).min();
             let next = self.heap.peek().map_or(u64::MAX, |timed| timed.at.0.0);
             match wake {
                 Some((at, id)) if at <= end && at < next => {
-                    self.site.now_us = self.site.now_us.max(at);
+                    self.sim.now_us = self.sim.now_us.max(at);
                     self.step(id, Input::Tick);
                 }
                 _ if next <= end => {
                     let Some(Timed { at, event }) = self.heap.pop() else { return };
-                    self.site.now_us = at.0.0;
-                    self.happen(event);
+                    self.sim.now_us = at.0.0;
+                    self.handle(event);
                 }
                 _ => {
-                    self.site.now_us = self.site.now_us.max(end);
+                    self.sim.now_us = self.sim.now_us.max(end);
                     return;
                 }
             }
@@ -316,38 +316,38 @@ impl World {
 
     /// Sends a request to a node and waits for the reply. `observed` has the values that the writer of each part has
     /// seen.
-    pub fn ask(&mut self, node: NodeId, (request, saw): (Request, Vec<Saw>)) {
-        let ticket = self.clients.ask(None, node, (request.clone(), saw), &mut self.site);
+    pub fn send_and_wait(&mut self, node: NodeId, (request, observed): (Request, Vec<Observed>)) {
+        let ticket = self.clients.register(None, node, (request.clone(), observed), &mut self.sim);
         self.step(node, Input::Client { ticket, request });
-        let end = self.site.now_us + 2 * crate::plan::DEADLINE_MS * MS;
+        let end = self.sim.now_us + 2 * crate::plan::DEADLINE_MS * MS;
         self.advance_while(end, |world| world.clients.waits(ticket));
     }
 
     /// Checks the invariants after recovery: nodes have had time to deliver their hints, and no new request was sent.
-    pub fn settled(&mut self) {
+    pub fn check_recovered(&mut self) {
         if self.violation.is_none() {
-            self.check(|invariant, site| invariant.settled(site));
+            self.check(|invariant, sim| invariant.recovered(sim));
         }
     }
 
     /// Checks the invariants at the end of the run.
     pub fn end(&mut self) {
-        self.site.waiting = self.clients.waiting();
+        self.sim.waiting = self.clients.waiting();
         if self.violation.is_some() {
             return;
         }
-        self.check(|invariant, site| invariant.ended(site));
+        self.check(|invariant, sim| invariant.ended(sim));
     }
 
     pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
-        self.trace.line(self.site.now_us, line);
+        self.trace.line(self.sim.now_us, line);
     }
 
-    pub(crate) fn check(&mut self, look: impl Fn(&mut dyn Invariant, &Site) -> Verdict) {
+    pub(crate) fn check(&mut self, hook: impl Fn(&mut dyn Invariant, &SimState) -> Verdict) {
         for invariant in &mut self.invariants {
-            if let Err(text) = look(invariant.as_mut(), &self.site) {
-                let violation = Violation { invariant: invariant.name(), text, at_us: self.site.now_us };
-                self.trace.line(self.site.now_us, || format!("VIOLATION {}: {}", violation.invariant, violation.text));
+            if let Err(text) = hook(invariant.as_mut(), &self.sim) {
+                let violation = Violation { invariant: invariant.name(), text, at_us: self.sim.now_us };
+                self.trace.line(self.sim.now_us, || format!("VIOLATION {}: {}", violation.invariant, violation.text));
                 self.violation.get_or_insert(violation);
             }
         }
@@ -355,43 +355,43 @@ impl World {
 
     pub(crate) fn schedule(&mut self, after_us: u64, event: Event) {
         self.scheduled += 1;
-        self.heap.push(Timed { at: Reverse((self.site.now_us + after_us, self.scheduled)), event });
+        self.heap.push(Timed { at: Reverse((self.sim.now_us + after_us, self.scheduled)), event });
     }
 
     pub(crate) fn machine(&mut self, id: NodeId) -> &mut Machine {
-        &mut self.site.machines[id.0 as usize - 1]
+        &mut self.sim.machines[id.0 as usize - 1]
     }
 
     pub(crate) fn local(&mut self, node: NodeId, after_us: u64, what: Local) {
-        let opening = self.machine(node).opening;
-        self.schedule(after_us, Event::Local { node, opening, what });
+        let boot_id = self.machine(node).boot_id;
+        self.schedule(after_us, Event::Local { node, boot_id, what });
     }
 
-    fn happen(&mut self, event: Event) {
-        let whose = match &event {
+    fn handle(&mut self, event: Event) {
+        let target = match &event {
             Event::Arrive { to, .. } | Event::Datagram { to, .. } | Event::Late { to, .. } => Some(*to),
             Event::Broken { from, .. } | Event::Connect { from, .. } => Some(*from),
             Event::Local { node, .. } | Event::Deliver { node, .. } => Some(*node),
             _ => None,
         };
-        if let Some(until) = whose.map(|id| self.machine(id).paused_until).filter(|until| *until > self.site.now_us) {
-            self.schedule(until - self.site.now_us, event);
+        if let Some(until) = target.map(|id| self.machine(id).paused_until).filter(|until| *until > self.sim.now_us) {
+            self.schedule(until - self.sim.now_us, event);
             return;
         }
         match event {
-            Event::Arrive { from, to, connection, opening, clock, frame } => {
-                self.arrive((from, to), (connection, opening), clock, frame);
+            Event::Arrive { from, to, connection, boot_id, clock, frame } => {
+                self.arrive((from, to), (connection, boot_id), clock, frame);
             }
-            Event::Late { from, to, opening, clock, message } => {
-                if self.machine(to).opening == opening {
-                    self.hear(from, to, clock, *message);
+            Event::Late { from, to, boot_id, clock, message } => {
+                if self.machine(to).boot_id == boot_id {
+                    self.receive(from, to, clock, *message);
                 }
             }
-            Event::Broken { from, to, opening } => {
-                if self.machine(from).opening == opening && self.machine(from).node.is_some() {
+            Event::Broken { from, to, boot_id } => {
+                if self.machine(from).boot_id == boot_id && self.machine(from).node.is_some() {
                     self.net.stream(from, to).breaking = false;
                     self.step(from, Input::Link { peer: to, up: false });
-                    let pause = self.dice.between(2 * MS, 60 * MS);
+                    let pause = self.rng.between(2 * MS, 60 * MS);
                     self.schedule(pause, Event::Connect { from, to });
                 }
             }
@@ -401,16 +401,16 @@ impl World {
                     self.step(to, Input::Datagram { from, incarnation, data });
                 }
             }
-            Event::Local { node, opening, what } => {
-                if self.machine(node).opening == opening && self.machine(node).node.is_some() {
+            Event::Local { node, boot_id, what } => {
+                if self.machine(node).boot_id == boot_id && self.machine(node).node.is_some() {
                     match what {
                         Local::Commit => self.commit(node),
                         Local::Read(job) => self.read(node, *job, 0),
                         Local::List(job) => self.list(node, *job, 0),
                         Local::Move(job) => self.moves(node, job),
                         Local::Die => {
-                            let lasts = self.dice.between(5 * MS, 100 * MS);
-                            self.crash(node, self.site.plan.loses_power(), lasts);
+                            let lasts = self.rng.between(5 * MS, 100 * MS);
+                            self.crash(node, self.sim.plan.loses_power(), lasts);
                         }
                         Local::Input(input) => self.step(node, *input),
                     }
@@ -418,55 +418,55 @@ impl World {
             }
             Event::Deliver { node, upto } => self.deliver(node, upto),
             Event::Propose(entry) => self.append(*entry),
-            Event::Lead => self.led(),
+            Event::Lead => self.propose_due(),
             Event::Idle => {
                 for (from, to) in self.net.pairs() {
                     self.send(from, to, Frame::Clock);
                 }
-                self.schedule(self.site.plan.idle_us, Event::Idle);
+                self.schedule(self.sim.plan.idle_us, Event::Idle);
             }
             Event::Client(client) => self.client(client),
             Event::Poll(ticket) => self.poll(ticket),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.fault(fault),
             Event::Epoch => self.epoch(),
-            Event::Leap(by_us) => self.leap(by_us),
+            Event::SkipTime(by_us) => self.skip_time(by_us),
             Event::Away => self.away(),
-            Event::Cut(from, to, lasts, number) if self.site.phase == Phase::Safety => {
+            Event::Cut(from, to, lasts, number) if self.sim.phase == Phase::Safety => {
                 self.cut(from, to, lasts, number);
             }
             Event::Cut(..) => {}
-            Event::End(end) => self.over(end),
+            Event::FaultEnd(end) => self.end_fault(end),
         }
     }
 
     /// Passes one input to a node, checks the invariants, and executes the node's effects.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
-        let now_us = self.site.now_us;
-        if self.site.machine(id).node.is_some() {
-            self.check(|invariant, site| invariant.takes(site, id, &input));
+        let now_us = self.sim.now_us;
+        if self.sim.machine(id).node.is_some() {
+            self.check(|invariant, sim| invariant.before_step(sim, id, &input));
         }
-        let machine = &mut self.site.machines[id.0 as usize - 1];
+        let machine = &mut self.sim.machines[id.0 as usize - 1];
         let now = machine.now(now_us);
         let Some(node) = &mut machine.node else { return };
         self.report.steps += 1;
         self.trace.line(now_us, || format!("{id} <- {input:?}"));
         let mut effects = std::mem::take(&mut self.effects);
-        node.step(now, input, &machine.rules, &mut effects);
-        let late = if self.site.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
+        node.step(now, input, &machine.plugins, &mut effects);
+        let late = if self.sim.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
         let next = node.next_wake();
         // An overdue tick is scheduled for the current time, so that simulated time never goes back.
         machine.wake_us = next.map_or(u64::MAX, |mono| (machine.when(mono) + late).max(now_us));
-        self.check(|invariant, site| invariant.stepped(site, id, &effects));
+        self.check(|invariant, sim| invariant.after_step(sim, id, &effects));
         for effect in effects.drain(..) {
             self.trace.line(now_us, || format!("   {id} -> {effect:?}"));
-            self.carry_out(id, effect);
+            self.execute(id, effect);
         }
         self.effects = effects;
     }
 
-    fn carry_out(&mut self, id: NodeId, effect: Effect) {
-        let mutation = self.site.plan.mutation;
+    fn execute(&mut self, id: NodeId, effect: Effect) {
+        let mutation = self.sim.plan.mutation;
         match effect {
             Effect::Send { to, mut message } => {
                 if let Message::Write { fresh, ordered, .. } = &mut message {
@@ -477,7 +477,7 @@ impl World {
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
             Effect::Disk(job) => self.submit_job(id, job),
-            Effect::Propose { entry } => self.asked_for(entry),
+            Effect::Propose { entry } => self.propose_lossy(entry),
             Effect::Reply { ticket, reply } => {
                 self.replied(id, ticket, &reply);
                 if mutation == Some(Mutation::ReplyTwice) {
@@ -490,13 +490,13 @@ impl World {
     /// Crashes the process shortly after `delay`, as the real event loop does after a fatal store error. Earlier
     /// replies may still be sent.
     pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
-        let after = self.dice.between(delay, delay + 5 * MS);
+        let after = self.rng.between(delay, delay + 5 * MS);
         self.local(id, after, Local::Die);
     }
 
     /// Proposes a node's entry to the epoch log. 10 % of these proposals are lost on the way to the leader.
-    fn asked_for(&mut self, entry: Entry) {
-        if self.dice.chance(10) {
+    fn propose_lossy(&mut self, entry: Entry) {
+        if self.rng.chance(10) {
             return;
         }
         self.propose(entry);

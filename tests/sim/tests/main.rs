@@ -2,9 +2,9 @@
 //! and catches every deliberate bug.
 
 use mks_tests_sim::mutation::Mutation;
-use mks_tests_sim::plan::{Cuts, Plan};
+use mks_tests_sim::plan::{Plan, Reduction};
 use mks_tests_sim::run::{Report, run, shrink};
-use mks_tests_sim::trace::Keep;
+use mks_tests_sim::trace::Retention;
 
 /// The number of fixed seeds in each test run. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
@@ -32,34 +32,34 @@ fn number(name: &str) -> Option<u64> {
 fn fresh() -> u64 {
     let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
     let commit =
-        git.ok().and_then(|said| u64::from_str_radix(std::str::from_utf8(&said.stdout).ok()?.get(..10)?, 16).ok());
+        git.ok().and_then(|output| u64::from_str_radix(std::str::from_utf8(&output.stdout).ok()?.get(..10)?, 16).ok());
     commit.unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())) << 24
 }
 
 /// Runs a plan. On a violation, shrinks the run and panics with its trace.
-fn must_hold(plan: &Plan, cuts: &Cuts) -> Report {
-    let outcome = run(&plan.clone().cut(cuts), Keep::Nothing);
+fn must_hold(plan: &Plan, reduction: &Reduction) -> Report {
+    let outcome = run(&plan.clone().reduce(reduction), Retention::Nothing);
     let Some(violation) = outcome.violation else { return outcome.report };
-    let small = shrink(plan, cuts);
-    let again = run(&plan.clone().cut(&small), Keep::Lines(60));
+    let small = shrink(plan, reduction);
+    let again = run(&plan.clone().reduce(&small), Retention::Lines(60));
     panic!("{violation:#?}\n{}\nagain: {}", again.lines.join("\n"), plan.line(&small));
 }
 
 /// Parses a line of `seeds.txt`.
-fn kept(line: &str) -> (Plan, Cuts) {
+fn parse_seed_line(line: &str) -> (Plan, Reduction) {
     let words: Vec<&str> = line.split_whitespace().collect();
     let value = |name: &str| words.iter().position(|word| *word == name).and_then(|at| words.get(at + 1)).copied();
     let number = |name: &str| value(name).map(|text| text.parse().unwrap_or_else(|error| panic!("{line}: {error}")));
     let without = value("--without").unwrap_or_default().parse().unwrap_or_else(|error| panic!("{line}: {error}"));
-    let cuts = Cuts { nodes: number("--nodes"), operations: number("--operations"), without };
-    (Plan::draw(number("--seed").expect("each line of seeds.txt has --seed")), cuts)
+    let reduction = Reduction { nodes: number("--nodes"), operations: number("--operations"), without };
+    (Plan::draw(number("--seed").expect("each line of seeds.txt has --seed")), reduction)
 }
 
 #[test]
 fn regression_seeds_hold() {
     let lines = include_str!("../seeds.txt").lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
-    for (plan, cuts) in lines.map(kept) {
-        must_hold(&plan, &cuts);
+    for (plan, reduction) in lines.map(parse_seed_line) {
+        must_hold(&plan, &reduction);
     }
 }
 
@@ -67,7 +67,7 @@ fn regression_seeds_hold() {
 fn all_hold(from: u64, count: u64) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share = |first: u64| -> Vec<Report> {
-        (first..from + count).step_by(threads).map(|seed| must_hold(&Plan::draw(seed), &Cuts::default())).collect()
+        (first..from + count).step_by(threads).map(|seed| must_hold(&Plan::draw(seed), &Reduction::default())).collect()
     };
     let mut total = Report::default();
     std::thread::scope(|scope| {
@@ -85,8 +85,8 @@ fn all_hold(from: u64, count: u64) {
 fn fixed_seeds_hold() {
     if let Some(seed) = number("SEED") {
         let plan = Plan::draw(seed);
-        run(&plan, Keep::Lines(usize::MAX)).lines.iter().for_each(|line| println!("{line}"));
-        must_hold(&plan, &Cuts::default());
+        run(&plan, Retention::Lines(usize::MAX)).lines.iter().for_each(|line| println!("{line}"));
+        must_hold(&plan, &Reduction::default());
         return;
     }
     all_hold(0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED));
@@ -100,7 +100,7 @@ fn fresh_seeds_hold() {
 
 #[test]
 fn a_seed_gives_the_same_trace_again() {
-    let hash = |seed| run(&Plan::draw(seed), Keep::Hash).hash;
+    let hash = |seed| run(&Plan::draw(seed), Retention::Hash).hash;
     for seed in 0..20 {
         assert_eq!(hash(seed), hash(seed), "seed {seed}");
     }
@@ -113,7 +113,7 @@ fn every_deliberate_bug_is_caught() {
     for mutation in Mutation::ALL {
         let known = RARE.iter().filter(|(name, _)| *name == mutation.name()).map(|(_, seed)| *seed);
         let caught = known.chain(0..MUTANT_SEEDS_MAX).find_map(|seed| {
-            let violation = run(&Plan::draw(seed).with(*mutation), Keep::Nothing).violation?;
+            let violation = run(&Plan::draw(seed).with(*mutation), Retention::Nothing).violation?;
             Some((seed, violation.invariant))
         });
         println!("{}: {caught:?}", mutation.name());
@@ -125,10 +125,10 @@ fn every_deliberate_bug_is_caught() {
 #[test]
 fn a_failing_run_is_shrunk() {
     let plan = Plan::draw(1).with(Mutation::ReplyTwice);
-    let cuts = shrink(&plan, &Cuts::default());
-    let small = plan.clone().cut(&cuts);
-    assert!(run(&small, Keep::Nothing).violation.is_some());
-    assert!(small.operations <= 4 && small.faults.iter().next().is_none(), "{}", plan.line(&cuts));
+    let reduction = shrink(&plan, &Reduction::default());
+    let small = plan.clone().reduce(&reduction);
+    assert!(run(&small, Retention::Nothing).violation.is_some());
+    assert!(small.operations <= 4 && small.faults.iter().next().is_none(), "{}", plan.line(&reduction));
 }
 
 /// The number of runs in which one machine is off for a month.
@@ -137,6 +137,6 @@ const MONTHS: u64 = 6;
 #[test]
 fn a_node_that_was_off_for_a_month_resurrects_no_deleted_key() {
     for seed in 0..MONTHS {
-        must_hold(&Plan::month(seed), &Cuts::default());
+        must_hold(&Plan::month(seed), &Reduction::default());
     }
 }

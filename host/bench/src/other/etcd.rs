@@ -19,7 +19,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 /// The fields of etcd's `PutRequest` and `RangeRequest` that the benchmark uses. A range of one key leaves field 2
 /// empty.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Question {
+struct KvRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
@@ -28,7 +28,7 @@ struct Question {
 
 /// The field of `RangeResponse` that counts the keys found. `PutResponse` has none with this number.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Answer {
+struct KvResponse {
     #[prost(int64, tag = "4")]
     count: i64,
 }
@@ -46,7 +46,7 @@ impl Connection {
     pub(crate) async fn call(&mut self, op: Op) -> Result<Outcome, Status> {
         Ok(match op.into_operands() {
             Operands { key, value: Some(value) } => {
-                self.ask("/etcdserverpb.KV/Put", Question { key, value }).await?;
+                self.ask("/etcdserverpb.KV/Put", KvRequest { key, value }).await?;
                 Outcome::Done
             }
             Operands { key, value: None } => match self.count(key).await? {
@@ -57,10 +57,10 @@ impl Connection {
     }
 
     async fn count(&mut self, key: Bytes) -> Result<i64, Status> {
-        Ok(self.ask("/etcdserverpb.KV/Range", Question { key, value: Bytes::new() }).await?.count)
+        Ok(self.ask("/etcdserverpb.KV/Range", KvRequest { key, value: Bytes::new() }).await?.count)
     }
 
-    async fn ask(&mut self, method: &'static str, question: Question) -> Result<Answer, Status> {
+    async fn ask(&mut self, method: &'static str, question: KvRequest) -> Result<KvResponse, Status> {
         self.0.ready().await.map_err(|_| Status::unavailable("the connection to etcd is closed"))?;
         let answer = self.0.unary(Request::new(question), PathAndQuery::from_static(method), ProstCodec::default());
         Ok(answer.await?.into_inner())

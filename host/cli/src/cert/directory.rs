@@ -60,7 +60,7 @@ impl Directory {
         Ok(Self { path: path.to_owned(), authority })
     }
 
-    pub(super) fn place_of(&self, name: &Name) -> PathBuf {
+    pub(super) fn path_of(&self, name: &Name) -> PathBuf {
         match name {
             Name::Node(id) => self.path.join(format!("node-{id}")),
             Name::User(name) => self.path.join(name),
@@ -69,7 +69,7 @@ impl Directory {
 
     /// Writes a new key, its certificate and the CA certificate into the subdirectory of a node or user.
     pub(super) fn issue(&self, name: &Name, hosts: &[String], validity: Validity) -> Result<()> {
-        let (issued, place) = (self.authority.issue(name, hosts, validity)?, self.place_of(name));
+        let (issued, place) = (self.authority.issue(name, hosts, validity)?, self.path_of(name));
         create_private(&place)?;
         state_file::replace(&place.join(KEY_FILE), issued.key.as_bytes())?;
         write_public(&place.join(CERT_FILE), &issued.cert)?;

@@ -112,7 +112,7 @@ fn write_all(args: &InitArgs) -> anyhow::Result<()> {
     for node in &args.node {
         let name = Name::Node(node.id);
         directory.issue(&name, &node.certified(), validity)?;
-        let place = absolute(directory.place_of(&name))?;
+        let place = absolute(directory.path_of(&name))?;
         key.write_new(&place.join(CLUSTER_KEY_FILE))?;
         let (files, data): (PathBuf, _) = if args.in_place {
             (place.clone(), place.join("data"))

@@ -108,7 +108,7 @@ pub(crate) fn local(command: &LocalCommand, output: &Output) -> Result<(), Failu
 impl IssueArgs {
     fn run(&self, name: &Name, hosts: &[String], output: &Output) -> Result<(), Failure> {
         let directory = Directory::open(&self.ca.directory)?;
-        let place = directory.place_of(name);
+        let place = directory.path_of(name);
         if place.exists() && !self.replace {
             return Err(Failure::Usage(format!(
                 "{} exists and was not changed. `mks cert renew` extends it; --replace creates a new key",

@@ -38,7 +38,7 @@ impl<'a> Object<'a> {
 
     /// Converts the object to puts: one for its value, or one for each sibling.
     pub(super) fn items(&self) -> Result<Vec<BatchItem>, String> {
-        self.check_meaning()?;
+        self.check_unambiguous()?;
         let key = self.key()?;
         let item = |value, expires_ms| BatchItem {
             key: Some(key.clone()),
@@ -92,7 +92,7 @@ impl<'a> Object<'a> {
     }
 
     /// Rejects an ambiguous object: with only --key, fields named `value` and `sort` may be ordinary data.
-    fn check_meaning(&self) -> Result<(), String> {
+    fn check_unambiguous(&self) -> Result<(), String> {
         let options = self.options;
         if options.key.is_none() || options.value.is_some() || options.whole {
             return Ok(());

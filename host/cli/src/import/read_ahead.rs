@@ -13,7 +13,7 @@ const AHEAD_BYTES: u32 = 4 << 20;
 /// The overhead that each entry counts towards [`AHEAD_BYTES`], in addition to its text.
 const ENTRY_BYTES: u32 = 256;
 /// How long an entry waits for more entries to share its request.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
 pub(super) enum Next {
     Entry(anyhow::Result<Entry>),
@@ -31,12 +31,12 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     pub(super) fn start(entries: impl Iterator<Item = anyhow::Result<Entry>> + Send + 'static) -> Self {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let (room, runtime) = (Arc::new(Semaphore::new(AHEAD_BYTES as usize)), Handle::current());
+        let (capacity, runtime) = (Arc::new(Semaphore::new(AHEAD_BYTES as usize)), Handle::current());
         let reader = thread::spawn(move || {
             for entry in entries {
                 let bytes = entry.as_ref().map_or(0, |entry| entry.text.len()) + ENTRY_BYTES as usize;
                 let bytes = bytes.min(AHEAD_BYTES as usize) as u32;
-                let Ok(taken) = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes)) else { return };
+                let Ok(taken) = runtime.block_on(Arc::clone(&capacity).acquire_many_owned(bytes)) else { return };
                 if sender.send((entry, taken)).is_err() {
                     return;
                 }
@@ -53,7 +53,7 @@ impl ReadAhead {
         };
         match received {
             Ok(Some((entry, _taken))) => {
-                self.pause_at.get_or_insert_with(|| Instant::now() + GATHER);
+                self.pause_at.get_or_insert_with(|| Instant::now() + BATCH_DELAY);
                 Some(Next::Entry(entry))
             }
             // Propagate a panic of the reader thread, which must not be mistaken for the end of the file.

@@ -19,7 +19,7 @@ const REQUESTS: usize = 4;
 /// The maximum number of attempts for a batch.
 const TRIES: u32 = 12;
 /// The pause after the first failed attempt. It grows linearly with each attempt.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A value that expires within this time may have expired by the clock of a node.
 const CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
@@ -49,9 +49,9 @@ pub(super) struct Sender {
     options: WriteOptions,
     puts: Vec<Put>,
     bytes: usize,
-    under_way: FuturesUnordered<LocalBoxFuture<'static, Result<Results, Error>>>,
+    in_flight: FuturesUnordered<LocalBoxFuture<'static, Result<Results, Error>>>,
     /// The keys that are buffered or in flight, with their line numbers.
-    unsettled: HashMap<Option<Key>, u64>,
+    pending: HashMap<Option<Key>, u64>,
     pub(super) tally: Tally,
 }
 
@@ -67,8 +67,8 @@ impl Sender {
             options,
             puts: Vec::new(),
             bytes: 0,
-            under_way: FuturesUnordered::new(),
-            unsettled: HashMap::new(),
+            in_flight: FuturesUnordered::new(),
+            pending: HashMap::new(),
             tally: Tally::default(),
         })
     }
@@ -84,10 +84,10 @@ impl Sender {
             key.keyspace.clone_from(&self.keyspace);
             let bytes = key.partition_key.len() + key.sort_key.len() + item.value.as_ref().map_or(0, |v| v.len());
             // Concurrent writes have no order, and the later line of a key must win.
-            if self.unsettled.contains_key(&item.key) {
+            if self.pending.contains_key(&item.key) {
                 self.finish().await?;
             }
-            self.unsettled.insert(item.key.clone(), line);
+            self.pending.insert(item.key.clone(), line);
             self.bytes += bytes;
             self.puts.push(Put { line, item });
         }
@@ -98,23 +98,23 @@ impl Sender {
         if self.puts.is_empty() {
             return Ok(());
         }
-        while self.under_way.len() >= REQUESTS {
-            self.settle().await?;
+        while self.in_flight.len() >= REQUESTS {
+            self.complete_one().await?;
         }
         self.bytes = 0;
-        self.under_way.push(Box::pin(write(self.client.clone(), std::mem::take(&mut self.puts), self.options.clone())));
+        self.in_flight.push(Box::pin(write(self.client.clone(), std::mem::take(&mut self.puts), self.options.clone())));
         Ok(())
     }
 
     /// Waits for one request in flight, and counts its results.
-    async fn settle(&mut self) -> Result<(), Failure> {
-        let Some(done) = self.under_way.next().await else { return Ok(()) };
+    async fn complete_one(&mut self) -> Result<(), Failure> {
+        let Some(done) = self.in_flight.next().await else { return Ok(()) };
         if done.is_err() && self.tally.written > 0 {
-            let lines = self.unsettled.values().chain(self.tally.failures.iter().map(|(line, _)| line));
+            let lines = self.pending.values().chain(self.tally.failures.iter().map(|(line, _)| line));
             remark(&format!("the import has stopped; continue it with --from-line {}", lines.min().unwrap_or(&1)));
         }
         for (Put { line, item }, failure) in done? {
-            self.unsettled.remove(&item.key);
+            self.pending.remove(&item.key);
             match failure {
                 None => self.tally.written += 1,
                 Some(_) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
@@ -132,8 +132,8 @@ impl Sender {
     /// Sends the buffered puts, and waits for all requests in flight.
     pub(super) async fn finish(&mut self) -> Result<(), Failure> {
         self.send().await?;
-        while !self.under_way.is_empty() {
-            self.settle().await?;
+        while !self.in_flight.is_empty() {
+            self.complete_one().await?;
         }
         Ok(())
     }
@@ -183,10 +183,10 @@ async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> R
     loop {
         match client.batch(request.clone()).await.and_then(|answer| answer.results.into_iter().map(failure).collect()) {
             Err(error) if error.is_rate_limited() => {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
-            Err(error) if error.is_transient() && tried < TRIES => sleep(AGAIN * tried).await,
+            Err(error) if error.is_transient() && tried < TRIES => sleep(RETRY_DELAY * tried).await,
             done => return done,
         }
         tried += 1;

@@ -163,21 +163,21 @@ impl Iterator for Rows {
 
 /// Whether a quoted cell has text after its closing quote.
 fn has_text_after_quote(row: &[u8], separator: u8) -> bool {
-    enum Place {
+    enum State {
         CellStart,
         Unquoted,
         Quoted,
         AfterQuote,
     }
-    let mut place = Place::CellStart;
+    let mut state = State::CellStart;
     for byte in row {
-        place = match (place, *byte) {
-            (Place::CellStart | Place::AfterQuote, b'"') => Place::Quoted,
-            (Place::Quoted, b'"') => Place::AfterQuote,
-            (Place::Quoted, _) => Place::Quoted,
-            (_, byte) if byte == separator => Place::CellStart,
-            (Place::AfterQuote, _) => return true,
-            (Place::CellStart | Place::Unquoted, _) => Place::Unquoted,
+        state = match (state, *byte) {
+            (State::CellStart | State::AfterQuote, b'"') => State::Quoted,
+            (State::Quoted, b'"') => State::AfterQuote,
+            (State::Quoted, _) => State::Quoted,
+            (_, byte) if byte == separator => State::CellStart,
+            (State::AfterQuote, _) => return true,
+            (State::CellStart | State::Unquoted, _) => State::Unquoted,
         };
     }
     false

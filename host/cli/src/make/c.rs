@@ -143,16 +143,16 @@ pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
 /// Finds a clang that can compile for WebAssembly and has the linker `wasm-ld`.
 fn clang() -> Result<OsString> {
     let clang = env::var_os("CLANG").unwrap_or_else(|| "clang".into());
-    let says = |argument: &str| {
+    let query = |argument: &str| {
         let output = Command::new(&clang).args(["--target=wasm32", argument]).output().ok()?;
         Some(String::from_utf8_lossy(&output.stdout).into_owned())
     };
-    let lacks = match says("--print-targets") {
+    let lacks = match query("--print-targets") {
         None => "clang",
         // Apple's clang lacks the wasm32 target.
         Some(targets) if !targets.contains("wasm32") => "clang's target wasm32",
         // clang prints the bare name if it can't find the program.
-        Some(_) if says("-print-prog-name=wasm-ld").is_none_or(|path| path.trim() == "wasm-ld") => "wasm-ld",
+        Some(_) if query("-print-prog-name=wasm-ld").is_none_or(|path| path.trim() == "wasm-ld") => "wasm-ld",
         Some(_) => return Ok(clang),
     };
     bail!(

@@ -1,6 +1,6 @@
 //! Builds plugins in JavaScript with jco, which bundles the QuickJS engine.
 
-use super::{AUTHOR, exact_numbers};
+use super::{AUTHOR, check_exact_numbers};
 use anyhow::{Context as _, Result, bail};
 use std::ffi::OsStr;
 use std::fs;
@@ -12,9 +12,9 @@ use tempfile::TempDir;
 const JCO: [&str; 5] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async", "--out"];
 /// A wrapper that is appended to the plugin's source. Without it, a node would receive neither error messages nor large
 /// results.
-const AROUND: &str = include_str!("../../templates/around.js.txt");
+const WRAPPER: &str = include_str!("../../templates/around.js.txt");
 /// The interface that a plugin imports to print debug output.
-const PRINTS: &str = "my-key-store:author/debug";
+const DEBUG_INTERFACE: &str = "my-key-store:author/debug";
 
 /// Builds a component with jco. On the first build, npm installs jco into the plugin's directory.
 pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
@@ -29,11 +29,11 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let source = fs::read_to_string(directory.join("plugin.js")).context("can't read plugin.js")?;
     let whole = tempfile::Builder::new().prefix(".plugin-").suffix(".js").tempfile_in(directory);
     let whole = whole.context("can't create a temporary file beside plugin.js")?;
-    fs::write(whole.path(), source.clone() + AROUND).context("can't write a temporary file beside plugin.js")?;
+    fs::write(whole.path(), source.clone() + WRAPPER).context("can't write a temporary file beside plugin.js")?;
     let name = whole.path().file_name().and_then(OsStr::to_str).context("a temporary file has no name")?;
     let output = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
     let file = output.path().to_str().context("the path of the temporary directory is not UTF-8")?;
-    let printing = source.contains(PRINTS).then(|| contracts(directory, world)).transpose()?;
+    let printing = source.contains(DEBUG_INTERFACE).then(|| contracts(directory, world)).transpose()?;
     let (contracts, world) = match &printing {
         Some(contracts) => {
             (contracts.path().to_str().context("the path of the temporary directory is not UTF-8")?, "printing")
@@ -45,7 +45,7 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     arguments.push(file);
     run(directory, "npx", &arguments)?;
     let component = fs::read(output.path()).context("can't read the output of jco")?;
-    exact_numbers(&component)?;
+    check_exact_numbers(&component)?;
     Ok(component)
 }
 

@@ -1,6 +1,6 @@
 //! `mks plugin check` tests a plugin against the laws of its world, and `mks plugin bench` measures its calls.
 
-use super::given::Given;
+use super::adapter_args::AdapterArgs;
 use super::samples::Samples;
 use super::{progress, read, sandbox};
 use crate::failure::Failure;
@@ -9,7 +9,7 @@ use crate::output::Output;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_logic::port::Adapt as _;
-use mks_sandbox::check::{self, Broken, Figure, Figures, Passed};
+use mks_sandbox::check::{self, Broken, CallStat, Passed, PluginStats};
 use mks_sandbox::{AdapterConfig, AdapterSource, Moment, OpenedAdapter, Plugin, Sandbox, ValueAdapter};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -35,7 +35,7 @@ pub(crate) struct CheckArgs {
     #[command(flatten)]
     samples: Samples,
     #[command(flatten)]
-    given: Given,
+    given: AdapterArgs,
 }
 
 /// `mks plugin bench`
@@ -49,7 +49,7 @@ pub(crate) struct BenchArgs {
     #[command(flatten)]
     samples: Samples,
     #[command(flatten)]
-    given: Given,
+    given: AdapterArgs,
 }
 
 /// The kind, name, version and hash of a component.
@@ -86,11 +86,17 @@ struct Subject {
 }
 
 impl Subject {
-    fn new(sandbox: &Sandbox, plugin: Plugin, file: &Path, given: &Given, samples: &Samples) -> Result<Self, Failure> {
+    fn new(
+        sandbox: &Sandbox,
+        plugin: Plugin,
+        file: &Path,
+        adapter_args: &AdapterArgs,
+        samples: &Samples,
+    ) -> Result<Self, Failure> {
         let samples = samples.read()?;
-        let config = given.config()?;
+        let config = adapter_args.config()?;
         if matches!(plugin, Plugin::Resolver(_) | Plugin::DataType(_)) {
-            if !given.is_empty() {
+            if !adapter_args.is_empty() {
                 let what = "--option and --secret are for storage adapters and engines, and this plugin is neither";
                 return Err(Failure::Usage(what.to_owned()));
             }
@@ -126,14 +132,14 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let laws = laws(&subject, args, output)?;
     let took = begin.elapsed();
-    let figures = match &laws {
+    let stats = match &laws {
         Some(Ok(_)) => Some(measure(&subject, QUICK)?),
         Some(Err(_)) | None => None,
     };
     let facts = facts(&subject);
-    let report = Report { about, bytes: bytes.len(), compiled, imports, facts, laws, took, figures };
+    let report = Report { about, bytes: bytes.len(), compiled, imports, facts, laws, took, stats };
     output.result(&report.json(), |_| report.text())?;
-    make::exact_numbers(&bytes)?;
+    make::check_exact_numbers(&bytes)?;
     match report.laws {
         Some(Err(broken)) => {
             let (file, seed, cases) = (args.file.display(), broken.seed, broken.cases);
@@ -158,11 +164,11 @@ pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
         let what = "this storage adapter runs only when a node starts, so there is nothing to measure";
         return Err(Failure::Usage(what.to_owned()));
     }
-    let figures = measure(&subject, Duration::from_secs(args.seconds))?;
-    let mut result = figures_json(&figures);
+    let stats = measure(&subject, Duration::from_secs(args.seconds))?;
+    let mut result = stats_json(&stats);
     result["name"] = json!(about.name);
     result["version"] = json!(about.version);
-    output.result(&result, |_| figures_text(&figures))
+    output.result(&result, |_| stats_text(&stats))
 }
 
 /// Checks the plugin's laws on random histories. Returns `None` if the plugin has no laws.
@@ -204,8 +210,8 @@ fn laws(subject: &Subject, args: &CheckArgs, output: &Output) -> Result<Option<R
     Ok(Some(Ok(all)))
 }
 
-fn measure(subject: &Subject, each: Duration) -> Result<Figures, Failure> {
-    let figures = match &subject.plugin {
+fn measure(subject: &Subject, each: Duration) -> Result<PluginStats, Failure> {
+    let stats = match &subject.plugin {
         Plugin::Resolver(resolver) => check::measure_resolver(resolver, &subject.samples, each),
         Plugin::DataType(data_type) => check::measure_data_type(data_type, &subject.samples, each),
         Plugin::Engine(engine) => check::measure_engine(engine, each),
@@ -214,7 +220,7 @@ fn measure(subject: &Subject, each: Duration) -> Result<Figures, Failure> {
             None => Err("it sees no values".to_owned()),
         },
     };
-    figures.map_err(|reason| anyhow!("the plugin failed during the measurement: {reason}").into())
+    stats.map_err(|reason| anyhow!("the plugin failed during the measurement: {reason}").into())
 }
 
 /// Describes the properties that are specific to the plugin's kind, one line each.
@@ -247,7 +253,7 @@ struct Report {
     facts: Vec<String>,
     laws: Option<Result<Passed, Box<Broken>>>,
     took: Duration,
-    figures: Option<Figures>,
+    stats: Option<PluginStats>,
 }
 
 fn ms(time: Duration) -> u64 {
@@ -256,7 +262,7 @@ fn ms(time: Duration) -> u64 {
 
 impl Report {
     fn json(&self) -> Value {
-        let Self { about, bytes, compiled, imports, facts, laws, took, figures } = self;
+        let Self { about, bytes, compiled, imports, facts, laws, took, stats } = self;
         let laws = match laws {
             None => Value::Null,
             Some(Ok(Passed { cases, refused, writes })) => json!({
@@ -271,12 +277,12 @@ impl Report {
         json!({
             "kind": about.kind, "name": about.name, "version": about.version, "hash": about.hash, "bytes": bytes,
             "compile_ms": ms(*compiled), "imports": imports, "facts": facts, "laws": laws,
-            "figures": figures.as_ref().map(figures_json),
+            "figures": stats.as_ref().map(stats_json),
         })
     }
 
     fn text(&self) -> String {
-        let Self { about, bytes, compiled, imports, facts, laws, took, figures } = self;
+        let Self { about, bytes, compiled, imports, facts, laws, took, stats } = self;
         let mut text = String::new();
         // Writing to a string can't fail.
         let mut line = |what: &str, said: &str| {
@@ -299,26 +305,26 @@ impl Report {
             }
             Some(Err(broken)) => line("laws", &format!("BROKEN\n{broken}")),
         }
-        if let Some(figures) = figures {
-            text.push_str(&figures_text(figures));
+        if let Some(stats) = stats {
+            text.push_str(&stats_text(stats));
         }
         text
     }
 }
 
-fn figures_json(figures: &Figures) -> Value {
-    let figure = |Figure { call, median_ns }: &Figure| json!({ "call": call, "median_ns": median_ns, "per_second": per_second(*median_ns) });
-    let calls: Vec<Value> = figures.calls.iter().map(figure).collect();
-    json!({ "calls": calls, "memory_bytes": figures.memory_bytes })
+fn stats_json(stats: &PluginStats) -> Value {
+    let stat = |CallStat { call, median_ns }: &CallStat| json!({ "call": call, "median_ns": median_ns, "per_second": per_second(*median_ns) });
+    let calls: Vec<Value> = stats.calls.iter().map(stat).collect();
+    json!({ "calls": calls, "memory_bytes": stats.memory_bytes })
 }
 
-fn figures_text(figures: &Figures) -> String {
+fn stats_text(stats: &PluginStats) -> String {
     let mut text = String::new();
-    for figure in &figures.calls {
-        let us = figure.median_ns as f64 / 1_000.0;
-        let _ = writeln!(text, "{:<34} {us:>10.2} us  {:>10} a second", figure.call, per_second(figure.median_ns));
+    for stat in &stats.calls {
+        let us = stat.median_ns as f64 / 1_000.0;
+        let _ = writeln!(text, "{:<34} {us:>10.2} us  {:>10} a second", stat.call, per_second(stat.median_ns));
     }
-    let _ = writeln!(text, "{:<34} {:>10} KiB", "memory of an instance", figures.memory_bytes / 1024);
+    let _ = writeln!(text, "{:<34} {:>10} KiB", "memory of an instance", stats.memory_bytes / 1024);
     text
 }
 

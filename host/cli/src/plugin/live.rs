@@ -1,10 +1,10 @@
 //! `plugin install`, `list`, `show`, `alter`, `remove`: plugins of a running cluster.
 
 use super::shadow;
+use crate::author::with_author;
 use crate::failure::Failure;
 use crate::make;
 use crate::output::{Output, progress, table};
-use crate::signature::signed;
 use crate::units;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
@@ -100,7 +100,7 @@ pub(crate) async fn live(client: &Client, command: &LiveCommand, output: &Output
         LiveCommand::Shadow(args) => shadow::shadow(client, args, output).await,
         LiveCommand::Remove { plugin } => {
             let ask = |mut admin: Admin| {
-                let request = signed(RemovePluginRequest { plugin: plugin.clone() });
+                let request = with_author(RemovePluginRequest { plugin: plugin.clone() });
                 async move { admin.remove_plugin(request).await }
             };
             let removed = client.admin(Retry::Write, ask).await?;
@@ -112,7 +112,7 @@ pub(crate) async fn live(client: &Client, command: &LiveCommand, output: &Output
 
 async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result<(), Failure> {
     let bytes = component(&args.file)?;
-    if let Err(error) = make::exact_numbers(&bytes) {
+    if let Err(error) = make::check_exact_numbers(&bytes) {
         output.remark(&error.to_string());
     }
     let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
@@ -121,13 +121,13 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     bar.enable_steady_tick(Duration::from_millis(200));
     let ask = |mut admin: Admin| {
         let uploads = pieces.clone().into_iter().map(move |piece| InstallPluginRequest { total_bytes, piece });
-        let request = signed(stream::iter(uploads));
+        let request = with_author(stream::iter(uploads));
         async move { admin.install_plugin(request).await }
     };
     // Installing the same component again has no effect, so the call may be retried on another node.
     let asked = client.admin_within(Retry::Read, Some(args.wait.max(CHECK_WAIT)), ask).await;
     bar.finish_and_clear();
-    let Some(plugin) = armed(asked?, begin + args.wait).await? else {
+    let Some(plugin) = wait_until_armed(asked?, begin + args.wait).await? else {
         return Err(Failure::Local(anyhow!(
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
@@ -168,7 +168,10 @@ fn component(file: &Path) -> Result<Vec<u8>, Failure> {
 
 /// Follows an installation until the plugin is armed or in quarantine, or the deadline passes. Returns the last
 /// reported state.
-async fn armed(mut steps: Streaming<InstallPluginProgress>, deadline: Instant) -> Result<Option<Plugin>, Failure> {
+async fn wait_until_armed(
+    mut steps: Streaming<InstallPluginProgress>,
+    deadline: Instant,
+) -> Result<Option<Plugin>, Failure> {
     let bar = progress("nodes that have it", Some(0));
     let mut last = None;
     while let Ok(step) = tokio::time::timeout_at(deadline, steps.message()).await {
@@ -222,7 +225,7 @@ async fn alter(client: &Client, args: &AlterArgs, output: &Output) -> Result<(),
         None => Change::Release(args.release),
     };
     let ask = |mut admin: Admin| {
-        let request = signed(AlterPluginRequest { plugin: args.plugin.clone(), change: Some(change.clone()) });
+        let request = with_author(AlterPluginRequest { plugin: args.plugin.clone(), change: Some(change.clone()) });
         async move { admin.alter_plugin(request).await }
     };
     let altered = client.admin(Retry::Write, ask).await?;

@@ -2,7 +2,7 @@
 
 mod check;
 mod compare;
-mod given;
+mod adapter_args;
 mod live;
 mod new;
 mod samples;

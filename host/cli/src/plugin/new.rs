@@ -273,7 +273,7 @@ mod tests {
         let mut there = BTreeSet::from(["guest-sdk/Cargo.toml".to_owned(), "guest-sdk/laws/Cargo.toml".to_owned()]);
         ["guest-sdk/src", "guest-sdk/laws/src", "proto/plugin"]
             .iter()
-            .for_each(|room| files_below(root, room, &mut there));
+            .for_each(|folder| files_below(root, folder, &mut there));
         let embedded: BTreeSet<String> = SDK.iter().map(|(path, _)| (*path).to_owned()).collect();
         assert_eq!(embedded, there);
     }

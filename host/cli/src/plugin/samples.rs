@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The maximum total size of the values.
 const BYTES_MAX: usize = 256 << 20;
 /// The number of values that `--size` generates.
-const MADE: u64 = 8;
+const GENERATED_COUNT: u64 = 8;
 
 /// The source of the sample values. With neither option, the check generates small values.
 #[derive(Clone, Debug, Args)]
@@ -30,7 +30,7 @@ impl Samples {
     /// Reads or generates the values. Returns an empty list if neither option is set.
     pub(super) fn read(&self) -> Result<Vec<Vec<u8>>, Failure> {
         if let Some(bytes) = self.size {
-            return Ok((1..=MADE).map(|seed| text(seed, bytes)).collect());
+            return Ok((1..=GENERATED_COUNT).map(|seed| text(seed, bytes)).collect());
         }
         let Some(path) = &self.values else { return Ok(Vec::new()) };
         let values = if path.is_dir() { of_folder(path) } else { of_lines(path) };
@@ -63,12 +63,12 @@ fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     // The order of directory entries differs between machines, but a seed must always select the same values.
     files.sort();
     let mut values = Vec::new();
-    let mut room = BYTES_MAX;
+    let mut remaining = BYTES_MAX;
     for file in files {
         let mut value = Vec::new();
-        let read = std::fs::File::open(&file).and_then(|open| open.take(room as u64 + 1).read_to_end(&mut value));
+        let read = std::fs::File::open(&file).and_then(|open| open.take(remaining as u64 + 1).read_to_end(&mut value));
         read.with_context(|| file.display().to_string())?;
-        room = left(room, value.len())?;
+        remaining = left(remaining, value.len())?;
         values.push(value);
     }
     Ok(values)
@@ -76,7 +76,7 @@ fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
 
 fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut input = BufReader::new(std::fs::File::open(file)?);
-    let (mut values, mut room, mut text) = (Vec::new(), BYTES_MAX, String::new());
+    let (mut values, mut remaining, mut text) = (Vec::new(), BYTES_MAX, String::new());
     for line in 1_u64.. {
         text.clear();
         let at = || format!("line {line}");
@@ -91,16 +91,20 @@ fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
             json_lines::value(text).map_err(|error| anyhow!(error)).with_context(at)?
         };
         if let Some(value) = value {
-            room = left(room, value.len())?;
+            remaining = left(remaining, value.len())?;
             values.push(value.into());
         }
     }
     Ok(values)
 }
 
-fn left(room: usize, bytes: usize) -> anyhow::Result<usize> {
-    ensure!(bytes <= room, "all values together have more than {} MiB; give fewer or smaller ones", BYTES_MAX >> 20);
-    Ok(room - bytes)
+fn left(remaining: usize, bytes: usize) -> anyhow::Result<usize> {
+    ensure!(
+        bytes <= remaining,
+        "all values together have more than {} MiB; give fewer or smaller ones",
+        BYTES_MAX >> 20
+    );
+    Ok(remaining - bytes)
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! differ.
 
 use super::live::{DATA_TYPE, name, plugin_json};
+use crate::author::with_author;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::signature::signed;
 use crate::units;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -33,7 +33,7 @@ pub(super) async fn shadow(client: &Client, args: &ShadowArgs, output: &Output) 
     let ShadowArgs { plugin, keyspace, off } = args;
     let change = if *off { Change::ShadowOff(keyspace.clone()) } else { Change::Shadow(keyspace.clone()) };
     let ask = |mut admin: AdminClient<Channel>| {
-        let request = signed(AlterPluginRequest { plugin: plugin.clone(), change: Some(change.clone()) });
+        let request = with_author(AlterPluginRequest { plugin: plugin.clone(), change: Some(change.clone()) });
         async move { admin.alter_plugin(request).await }
     };
     let altered = client.admin(Retry::Write, ask).await?;

@@ -25,14 +25,14 @@ use std::sync::Arc;
 const ADDED_BYTES_MAX: usize = 64;
 
 /// The envelope of a message between members: cluster id, receiver, message.
-type Sealed<T> = (u128, NodeId, T);
+type Envelope<T> = (u128, NodeId, T);
 
 /// The header size of a stored state: a format byte, followed by the feature level if that is 1 or higher.
 fn header_bytes(level: u32) -> usize {
     1 + if level == 0 { 0 } else { postcard::to_stdvec(&level).unwrap().len() }
 }
 
-fn same<T: Serialize + DeserializeOwned>(old: &[u8]) {
+fn assert_compatible<T: Serialize + DeserializeOwned>(old: &[u8]) {
     let (format, body) = old.split_first().expect("a format byte");
     let read: T = postcard::from_bytes(body).unwrap_or_else(|error| panic!("{error}: {old:?}"));
     let now = postcard::to_extend(&read, vec![*format]).unwrap();
@@ -44,25 +44,27 @@ fn raft_calls_stay_compatible_with_each_release() {
     for text in recorded() {
         let mut kinds = BTreeSet::new();
         for line in lines(&text, "control") {
-            let [kind, asked, told] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line} is no call") };
-            let (kind, asked, told): (u32, _, _) = (kind.parse().unwrap(), bytes(asked), bytes(told));
+            let [kind, request, response] = line.split(' ').collect::<Vec<_>>()[..] else {
+                panic!("{line} is no call")
+            };
+            let (kind, request, response): (u32, _, _) = (kind.parse().unwrap(), bytes(request), bytes(response));
             let known = Kind::try_from(kind).unwrap_or_else(|error| panic!("{error}"));
-            wire::try_read(known, &asked).unwrap_or_else(|error| panic!("{known:?}: {error}"));
+            wire::try_read(known, &request).unwrap_or_else(|error| panic!("{known:?}: {error}"));
             kinds.insert(kind);
             match known {
                 Kind::Append => {
-                    same::<Sealed<AppendEntriesRequest<TypeConfig>>>(&asked);
-                    same::<AppendEntriesResponse<u64>>(&told);
+                    assert_compatible::<Envelope<AppendEntriesRequest<TypeConfig>>>(&request);
+                    assert_compatible::<AppendEntriesResponse<u64>>(&response);
                 }
                 Kind::Vote => {
-                    same::<Sealed<VoteRequest<u64>>>(&asked);
-                    same::<VoteResponse<u64>>(&told);
+                    assert_compatible::<Envelope<VoteRequest<u64>>>(&request);
+                    assert_compatible::<VoteResponse<u64>>(&response);
                 }
                 Kind::Snapshot => {
-                    same::<Sealed<InstallSnapshotRequest<TypeConfig>>>(&asked);
-                    same::<InstallSnapshotResponse<u64>>(&told);
+                    assert_compatible::<Envelope<InstallSnapshotRequest<TypeConfig>>>(&request);
+                    assert_compatible::<InstallSnapshotResponse<u64>>(&response);
                 }
-                Kind::Propose => same::<Sealed<Entry>>(&asked),
+                Kind::Propose => assert_compatible::<Envelope<Entry>>(&request),
                 _ => {}
             }
         }
@@ -90,7 +92,7 @@ async fn the_stored_log_and_state_stay_compatible_with_each_release() {
         let entries: Vec<_> = rows.iter().filter(|(key, _)| key[0] == b'e').collect();
         let mut log = LogStore::open(Arc::clone(&store)).await.unwrap();
         assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), entries.len());
-        entries.iter().for_each(|(_, value)| same::<openraft::Entry<TypeConfig>>(value));
+        entries.iter().for_each(|(_, value)| assert_compatible::<openraft::Entry<TypeConfig>>(value));
 
         let mut machine = Machine::open(store).await.unwrap();
         let state = Arc::clone(&machine.watch().borrow());

@@ -37,8 +37,8 @@ fn items(code: &str) -> Vec<&str> {
             _ => {}
         }
         // `use other.{name};` ends with its semicolon, a record with its brace.
-        let goes_on = sign == '}' && code[at + 1..].trim_start().starts_with(';');
-        if depth == 0 && matches!(sign, ';' | '}') && !goes_on {
+        let continues = sign == '}' && code[at + 1..].trim_start().starts_with(';');
+        if depth == 0 && matches!(sign, ';' | '}') && !continues {
             items.push(code[start..=at].trim());
             start = at + 1;
         }

@@ -5,7 +5,7 @@
 //! Its Raft calls and log entries are replayed in [`super::epoch_log`].
 
 use super::releases;
-use mks::cluster::gossip::seal::Opener;
+use mks::cluster::gossip::crypto::Decryptor;
 use mks::format::keys::ClusterKeys;
 use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::model::id::NodeId;
@@ -57,8 +57,8 @@ fn gossip_of_each_release_is_accepted() {
         for hex in lines(&text, "gossip") {
             let mut datagram = bytes(hex);
             // Use a new verifier for each datagram, because they are unordered and replay protection rejects old ones.
-            let mut opener = Opener::new(&ClusterKeys::from(key), NodeId(99), cluster);
-            let opened = opener.open(&mut datagram).unwrap_or_else(|reason| panic!("{reason:?}: {hex}"));
+            let mut opener = Decryptor::new(&ClusterKeys::from(key), NodeId(99), cluster);
+            let opened = opener.decrypt(&mut datagram).unwrap_or_else(|reason| panic!("{reason:?}: {hex}"));
             senders.insert(opened.from);
         }
         assert!(senders.len() >= 3, "only {senders:?} sent gossip");

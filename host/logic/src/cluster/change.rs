@@ -11,7 +11,7 @@
 //! 2. *Closing*: no more partitions are cut over. The old owners report that they have applied the last cutover.
 //! 3. *Ended*: only one ring is in force.
 
-use super::{Copies, MEMBERS_MAX, Member, Refusal, Standing, State, check_zone};
+use super::{Copies, MEMBERS_MAX, Member, MemberState, Refusal, State, check_zone};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -25,11 +25,9 @@ pub const REMOVED_MAX: usize = 65_536;
 
 /// A membership change that an operator requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Wish {
+pub enum ChangeRequest {
     /// Gives a joining member its share of the data. Also cancels a leave that has not ended.
-    Accept {
-        node: NodeId,
-    },
+    Accept { node: NodeId },
     /// Lets a member transfer its data to other nodes, and leave.
     Leave {
         node: NodeId,
@@ -92,7 +90,7 @@ pub struct Removed {
 
 /// The owners and quorums of a partition in one keyspace. During a change there may be old and next owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tables<'a> {
+pub struct Owners<'a> {
     /// The owners that serve reads.
     pub read: &'a [NodeId],
     /// The owners in the ring in force. A write needs a quorum among them.
@@ -105,7 +103,7 @@ pub struct Tables<'a> {
     pub w: [u8; 2],
 }
 
-impl Tables<'_> {
+impl Owners<'_> {
     /// The old owners, followed by the next owners that are not among them.
     #[must_use]
     pub fn all(&self) -> Vec<NodeId> {
@@ -157,7 +155,7 @@ impl State {
 
     /// Number of members in the state *up*.
     pub(super) fn up(&self) -> usize {
-        self.members.values().filter(|member| member.standing == Standing::Up).count()
+        self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
     /// Width of the next ring: the current width or the largest requested N, but at most the number of members that are
@@ -179,8 +177,8 @@ impl State {
 
     /// Whether there are requests that neither the current ring nor the running change takes into account.
     #[must_use]
-    pub fn is_unsettled(&self) -> bool {
-        self.asked != self.settled
+    pub fn has_pending_requests(&self) -> bool {
+        self.requested_changes != self.planned_changes
     }
 
     /// Computes the ring for the current member list. Slow for large clusters.
@@ -194,10 +192,10 @@ impl State {
     /// clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<super::Entry> {
-        if self.ring.is_none() || self.change.is_some() || !self.is_unsettled() {
+        if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {
             return None;
         }
-        Some(super::Entry::Begin { asked: self.asked, ring: self.solve().ok()? })
+        Some(super::Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
     }
 
     /// The entry that the leader must propose next to form the cluster or begin a change. Slow for large clusters.
@@ -206,29 +204,33 @@ impl State {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())
     }
 
-    pub(super) fn wish(&mut self, wish: &Wish, seen: Option<Epoch>) -> Result<(), Refusal> {
+    pub(super) fn request_change(
+        &mut self,
+        request_change: &ChangeRequest,
+        seen: Option<Epoch>,
+    ) -> Result<(), Refusal> {
         self.formed()?;
         self.check_seen(seen)?;
-        match wish {
-            Wish::Accept { node } => self.accept(*node)?,
-            Wish::Leave { node, dead } => self.leave(*node, *dead)?,
-            Wish::Replace { gone, by, dead } => self.replace(*gone, *by, *dead)?,
-            Wish::Weight { node, weight } => {
+        match request_change {
+            ChangeRequest::Accept { node } => self.accept(*node)?,
+            ChangeRequest::Leave { node, dead } => self.leave(*node, *dead)?,
+            ChangeRequest::Replace { gone, by, dead } => self.replace(*gone, *by, *dead)?,
+            ChangeRequest::Weight { node, weight } => {
                 if *weight == 0 || *weight > WEIGHT_MAX {
                     return Err(Refusal::Invalid(format!(
                         "the weight of {node} can't be {weight}; it must be 1 to {WEIGHT_MAX} (100 is usual)"
                     )));
                 }
-                self.known(*node)?.weight = *weight;
+                self.member_mut(*node)?.weight = *weight;
             }
-            Wish::Zone { node, zone } => {
+            ChangeRequest::Zone { node, zone } => {
                 check_zone(*node, zone)?;
-                self.known(*node)?.zone.clone_from(zone);
+                self.member_mut(*node)?.zone.clone_from(zone);
             }
         }
-        self.asked += 1;
+        self.requested_changes += 1;
         self.epoch.0 += 1;
-        self.forget_the_dead();
+        self.remove_dead_members();
         self.check_progress();
         Ok(())
     }
@@ -241,7 +243,7 @@ impl State {
         }
     }
 
-    fn known(&mut self, node: NodeId) -> Result<&mut Member, Refusal> {
+    fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, Refusal> {
         if self.removed.contains_key(&node) {
             return Err(Refusal::Removed { node });
         }
@@ -249,11 +251,11 @@ impl State {
     }
 
     fn accept(&mut self, node: NodeId) -> Result<(), Refusal> {
-        let member = self.known(node)?;
-        match member.standing {
-            Standing::Joining | Standing::Leaving => member.standing = Standing::Up,
-            Standing::Up => return Err(Refusal::Order(format!("{node} is already a full member"))),
-            Standing::Dead => {
+        let member = self.member_mut(node)?;
+        match member.state {
+            MemberState::Joining | MemberState::Leaving => member.state = MemberState::Up,
+            MemberState::Up => return Err(Refusal::Order(format!("{node} is already a full member"))),
+            MemberState::Dead => {
                 return Err(Refusal::Order(format!(
                     "{node} was declared dead, and other nodes take over its data. Start it with an empty data \
                      directory and a new node id"
@@ -264,17 +266,17 @@ impl State {
     }
 
     fn leave(&mut self, node: NodeId, dead: bool) -> Result<(), Refusal> {
-        let standing = self.known(node)?.standing;
-        match standing {
-            Standing::Dead => return Err(Refusal::Order(format!("{node} was already declared dead"))),
-            Standing::Leaving if !dead => return Err(Refusal::Order(format!("{node} is already leaving"))),
-            Standing::Up => self.check_enough(node)?,
-            Standing::Leaving | Standing::Joining => {}
+        let member_state = self.member_mut(node)?.state;
+        match member_state {
+            MemberState::Dead => return Err(Refusal::Order(format!("{node} was already declared dead"))),
+            MemberState::Leaving if !dead => return Err(Refusal::Order(format!("{node} is already leaving"))),
+            MemberState::Up => self.check_enough(node)?,
+            MemberState::Leaving | MemberState::Joining => {}
         }
         if self.removed.len() >= REMOVED_MAX {
             return Err(Refusal::Invalid(format!("{REMOVED_MAX} nodes have left this cluster; no more can leave")));
         }
-        self.known(node)?.standing = if dead { Standing::Dead } else { Standing::Leaving };
+        self.member_mut(node)?.state = if dead { MemberState::Dead } else { MemberState::Leaving };
         Ok(())
     }
 
@@ -294,17 +296,17 @@ impl State {
     }
 
     fn replace(&mut self, gone: NodeId, by: NodeId, dead: bool) -> Result<(), Refusal> {
-        let (old, new) = (self.known(gone)?.standing, self.known(by)?.standing);
+        let (old, new) = (self.member_mut(gone)?.state, self.member_mut(by)?.state);
         if gone == by {
             return Err(Refusal::Invalid(format!("{gone} can't replace itself")));
         }
-        if new != Standing::Joining {
+        if new != MemberState::Joining {
             return Err(Refusal::Invalid(format!(
                 "{by} is {}; only a joining node can replace another one",
                 new.name()
             )));
         }
-        if matches!(old, Standing::Joining | Standing::Dead) {
+        if matches!(old, MemberState::Joining | MemberState::Dead) {
             return Err(Refusal::Invalid(format!(
                 "{gone} is {}, so it owns nothing that another node could take over",
                 old.name()
@@ -316,12 +318,12 @@ impl State {
                  nodes first. If it will never come back, repeat the command with --force"
             )));
         }
-        self.known(gone)?.standing = Standing::Dead;
-        self.known(by)?.standing = Standing::Up;
+        self.member_mut(gone)?.state = MemberState::Dead;
+        self.member_mut(by)?.state = MemberState::Up;
         Ok(())
     }
 
-    pub(super) fn begin(&mut self, asked: u64, ring: &Ring) -> Result<(), Refusal> {
+    pub(super) fn begin(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
         self.formed()?;
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(
@@ -329,10 +331,10 @@ impl State {
                 change.id
             )));
         }
-        if asked != self.asked || !self.is_unsettled() {
+        if requested_changes != self.requested_changes || !self.has_pending_requests() {
             return Err(Refusal::Order(format!(
-                "this ring was made for membership request {asked}, and the latest one is {}",
-                self.asked
+                "this ring was made for membership request {requested_changes}, and the latest one is {}",
+                self.requested_changes
             )));
         }
         if ring.width() != self.next_width() {
@@ -343,12 +345,12 @@ impl State {
             )));
         }
         ring.verify(self.partition_bits, &self.candidates()).map_err(|error| Refusal::Invalid(error.to_string()))?;
-        self.settled = self.asked;
+        self.planned_changes = self.requested_changes;
         self.begin_change(ring.clone(), BTreeMap::new());
         Ok(())
     }
 
-    fn under_way(&mut self, id: u64) -> Result<&mut Change, Refusal> {
+    fn running_change(&mut self, id: u64) -> Result<&mut Change, Refusal> {
         let now = self.change.as_ref().map(|change| change.id);
         self.change.as_mut().filter(|change| change.id == id).ok_or_else(|| {
             Refusal::Order(match now {
@@ -359,7 +361,7 @@ impl State {
     }
 
     pub(super) fn hold(&mut self, id: u64, node: NodeId, partitions: &[PartitionId]) -> Result<(), Refusal> {
-        let change = self.under_way(id)?;
+        let change = self.running_change(id)?;
         if change.closing.is_some() {
             return Err(Refusal::Order(format!("change {id} is closing: no more partitions are cut over in it")));
         }
@@ -380,8 +382,8 @@ impl State {
     }
 
     pub(super) fn seen(&mut self, id: u64, node: NodeId) -> Result<(), Refusal> {
-        self.known(node)?;
-        let change = self.under_way(id)?;
+        self.member_mut(node)?;
+        let change = self.running_change(id)?;
         if change.closing.is_none() {
             return Err(Refusal::Order(format!("change {id} is not closing yet")));
         }
@@ -394,9 +396,9 @@ impl State {
 
     /// Removes a leaving member that has transferred all its data.
     pub(super) fn left(&mut self, node: NodeId) -> Result<(), Refusal> {
-        let member = self.known(node)?;
-        if member.standing != Standing::Leaving {
-            return Err(Refusal::Order(format!("{node} is {} and was not asked to leave", member.standing.name())));
+        let member = self.member_mut(node)?;
+        if member.state != MemberState::Leaving {
+            return Err(Refusal::Order(format!("{node} is {} and was not asked to leave", member.state.name())));
         }
         if self.owns_anything(node) {
             return Err(Refusal::Order(format!("{node} still owns data; it leaves when other nodes have all of it")));
@@ -409,12 +411,12 @@ impl State {
     /// Whether a node is a member, and was not declared dead.
     #[must_use]
     pub fn has_living(&self, node: NodeId) -> bool {
-        self.members.get(&node).is_some_and(|member| member.standing != Standing::Dead)
+        self.members.get(&node).is_some_and(|member| member.state != MemberState::Dead)
     }
 
     /// Members that were declared dead.
     pub(super) fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.members.iter().filter(|(_, member)| member.standing == Standing::Dead).map(|(node, _)| *node)
+        self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
     }
 
     fn owns_anything(&self, node: NodeId) -> bool {
@@ -431,7 +433,7 @@ impl State {
     /// Removes the dead members that own no partition in either ring.
     ///
     /// A leaving member is removed only on its own report, because it may still keep hints for unreachable owners.
-    fn forget_the_dead(&mut self) {
+    fn remove_dead_members(&mut self) {
         let gone: Vec<NodeId> = self.dead().filter(|node| !self.owns_anything(*node)).collect();
         gone.into_iter().for_each(|node| self.remove(node));
     }
@@ -440,13 +442,15 @@ impl State {
     pub(super) fn check_progress(&mut self) {
         let Some(change) = &mut self.change else { return };
         if change.closing.is_none() {
-            let standing = |node: &NodeId| self.members.get(node).map(|member| member.standing);
-            let up = |node: &NodeId| standing(node) == Some(Standing::Up);
+            let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
+            let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
                 // This change keeps the ring, so a leaving owner must still fetch its partitions. Only dead owners are
                 // excused.
                 change.waits.values_mut().for_each(|gainers| {
-                    gainers.retain(|node| standing(node).is_some_and(|standing| standing != Standing::Dead));
+                    gainers.retain(|node| {
+                        member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
+                    });
                 });
                 change.waits.retain(|_, gainers| !gainers.is_empty());
             }
@@ -460,7 +464,7 @@ impl State {
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
-                self.asked += 1;
+                self.requested_changes += 1;
             }
         }
         if self.is_seen() {
@@ -498,9 +502,9 @@ impl State {
         } else {
             ring.blend(&change.next, |partition| change.waits.contains_key(&partition))
         });
-        self.settle_copies(&copies);
+        self.finish_copies(&copies);
         self.epoch.0 += 1;
-        self.forget_the_dead();
+        self.remove_dead_members();
         debug_assert!(self.members.len() <= MEMBERS_MAX);
     }
 }

@@ -5,7 +5,7 @@
 //! same: the keyspace only uses more or fewer positions of it. An N above the width first needs a wider ring, which is
 //! an ordinary change.
 
-use super::change::{Change, Tables, same};
+use super::change::{Change, Owners, same};
 use super::{Copies, Keyspace, Refusal, State};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -57,7 +57,7 @@ impl State {
     }
 
     /// The keyspaces with a running or requested change of N, R or W, each with its target settings.
-    pub fn recopied(&self) -> impl Iterator<Item = (&Keyspace, Copies)> {
+    pub fn pending_copies(&self) -> impl Iterator<Item = (&Keyspace, Copies)> {
         let wanted = |(id, keyspace)| self.copies_wanted(id).map(|wanted| (keyspace, wanted));
         let all = self.keyspaces.iter().filter_map(move |(id, keyspace)| wanted((*id, keyspace)));
         all.filter(|(keyspace, wanted)| keyspace.copies() != *wanted)
@@ -66,28 +66,28 @@ impl State {
     /// Whether a change of the ring or of replication settings is ready to begin. [`Self::due`] returns its entry.
     #[must_use]
     pub fn has_due(&self) -> bool {
-        self.change.is_none() && self.is_unsettled() || !self.due_copies().is_empty()
+        self.change.is_none() && self.has_pending_requests() || !self.due_copies().is_empty()
     }
 
     /// The owners and quorums of a partition in the keyspace `id`.
     #[must_use]
-    pub fn tables(&self, partition: PartitionId, id: KeyspaceId) -> Tables<'_> {
-        self.copies(id).map_or_else(Tables::default, |copies| self.tables_of(partition, copies))
+    pub fn owners_of(&self, partition: PartitionId, id: KeyspaceId) -> Owners<'_> {
+        self.copies(id).map_or_else(Owners::default, |copies| self.owners_for(partition, copies))
     }
 
     /// The owners and quorums of a partition, for a keyspace with the settings `now` before the change and `then` after
     /// it.
     #[must_use]
-    pub fn tables_of(&self, partition: PartitionId, (now, then): (Copies, Copies)) -> Tables<'_> {
+    pub fn owners_for(&self, partition: PartitionId, (now, then): (Copies, Copies)) -> Owners<'_> {
         let old = self.owners(partition, now.n);
-        let alone = Tables { read: old, old, next: None, r: now.r, w: [now.w; 2] };
+        let alone = Owners { read: old, old, next: None, r: now.r, w: [now.w; 2] };
         let Some(change) = &self.change else { return alone };
         let next = change.next.owners(partition, then.n);
         if now == then && same(old, next) {
             return alone;
         }
         let (read, r) = if change.is_cut(partition) { (next, then.r) } else { (old, now.r) };
-        Tables { read, old, next: Some(next), r, w: [now.w, then.w] }
+        Owners { read, old, next: Some(next), r, w: [now.w, then.w] }
     }
 
     /// The nodes that must fetch a partition for one keyspace, when its owners change from `old` to `next`.
@@ -109,22 +109,22 @@ impl State {
     #[must_use]
     pub fn gains(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
         let (Some(change), Some(copies)) = (&self.change, self.copies(id)) else { return false };
-        let tables = (self.owners(partition, copies.0.n), change.next.owners(partition, copies.1.n));
-        Self::gainers(copies, tables).any(|gainer| gainer == node)
+        let owners = (self.owners(partition, copies.0.n), change.next.owners(partition, copies.1.n));
+        Self::gainers(copies, owners).any(|gainer| gainer == node)
     }
 
     /// Whether a keyspace can switch to `wanted` immediately, without a change.
     #[must_use]
-    pub fn has_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
+    pub fn applies_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
     }
 
     /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues them for a
     /// change.
-    pub(super) fn want(&mut self, id: KeyspaceId, wanted: Copies) {
+    pub(super) fn request_copies(&mut self, id: KeyspaceId, wanted: Copies) {
         self.wanted.remove(&id);
-        self.take_back(id, wanted);
-        let at_once = self.has_at_once(id, wanted);
+        self.cancel_larger_quorums(id, wanted);
+        let at_once = self.applies_at_once(id, wanted);
         let next = self.copies(id).map(|(_, next)| next);
         match self.keyspaces.get_mut(&id) {
             Some(keyspace) if at_once => keyspace.set_copies(wanted),
@@ -136,7 +136,7 @@ impl State {
     /// Cancels a running change to larger quorums if `wanted` does not exceed the quorums in force.
     ///
     /// This need not wait for members that are down, because no request has used smaller quorums in the meantime.
-    fn take_back(&mut self, id: KeyspaceId, wanted: Copies) {
+    fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
             self.cancel_copies(id);
@@ -171,7 +171,7 @@ impl State {
 
     /// The requested settings whose N fits the ring's width. Empty while another change is running or due.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
-        let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.is_unsettled()) else {
+        let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
         };
         self.wanted.iter().filter(|(_, wanted)| wanted.n <= ring.width()).map(|(id, wanted)| (*id, *wanted)).collect()
@@ -236,7 +236,7 @@ impl State {
     }
 
     /// Gives keyspaces their new N, R and W at the end of a change.
-    pub(super) fn settle_copies(&mut self, made: &BTreeMap<KeyspaceId, Copies>) {
+    pub(super) fn finish_copies(&mut self, made: &BTreeMap<KeyspaceId, Copies>) {
         for (id, copies) in made {
             if let Some(keyspace) = self.keyspaces.get_mut(id) {
                 keyspace.set_copies(*copies);
@@ -244,7 +244,7 @@ impl State {
         }
         // Requests that arrived during the change may now apply at once.
         for (id, wanted) in core::mem::take(&mut self.wanted) {
-            self.want(id, wanted);
+            self.request_copies(id, wanted);
         }
     }
 }

@@ -34,7 +34,7 @@ pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 /// Number of indirect probers in addition to the fanout. They cost nothing while direct probes are answered. Under
 /// packet loss, each one makes a false suspicion five times rarer. Every suspicion is gossiped to all members, so this
 /// keeps the cost per node from growing with the cluster.
-const PROBERS_MORE: usize = 2;
+const EXTRA_PROBERS: usize = 2;
 
 /// Maximum number of apparently dead members that get an announce in one round. The next round continues with the rest.
 const ANNOUNCES_MAX: usize = 16;
@@ -74,7 +74,7 @@ impl Default for GossipSettings {
 impl GossipSettings {
     /// Clamps the settings to workable values. The config refuses other values; a zero period would cause an endless
     /// loop.
-    fn possible(&self) -> Self {
+    fn clamped(&self) -> Self {
         let probe_period_ms = self.probe_period_ms.max(2);
         Self {
             probe_period_ms,
@@ -92,7 +92,7 @@ impl GossipSettings {
         foca::Config {
             probe_period: Duration::from_millis(self.probe_period_ms),
             probe_rtt: Duration::from_millis(self.probe_timeout_ms),
-            num_indirect_probes: fanout.saturating_add(PROBERS_MORE),
+            num_indirect_probes: fanout.saturating_add(EXTRA_PROBERS),
             max_transmissions: const { NonZeroU8::new(10).expect("10 is not 0") },
             suspect_to_down_after: Duration::from_millis(self.suspicion_ms),
             // Only the epoch log removes members, through `Membership::roster`.
@@ -171,9 +171,9 @@ pub struct Membership {
     announced: NodeId,
     announce_us: u64,
     /// A timer that is overdue by more than this shows that this process was paused.
-    pause_us: u64,
+    pause_min_us: u64,
     /// Total time that this process was paused. It does not count towards the timeouts of other members.
-    slept_us: u64,
+    paused_us: u64,
     scratch: Vec<u8>,
 }
 
@@ -193,7 +193,7 @@ impl Membership {
     /// `incarnation` is the one that the epoch log granted to this process. Equal seeds and inputs give equal outputs.
     #[must_use]
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64, settings: &GossipSettings) -> Self {
-        let (rng, settings) = (ChaCha8Rng::seed_from_u64(seed), settings.possible());
+        let (rng, settings) = (ChaCha8Rng::seed_from_u64(seed), settings.clamped());
         Self {
             me,
             incarnation,
@@ -204,8 +204,8 @@ impl Membership {
             reported: BTreeSet::new(),
             announced: me,
             announce_us: settings.announce_period_ms.saturating_mul(1_000),
-            pause_us: settings.probe_period_ms.saturating_mul(1_000),
-            slept_us: 0,
+            pause_min_us: settings.probe_period_ms.saturating_mul(1_000),
+            paused_us: 0,
             scratch: Vec::new(),
         }
     }
@@ -226,7 +226,7 @@ impl Membership {
             return;
         }
         let before = core::mem::replace(&mut self.roster, roster);
-        let now = self.awake(now);
+        let now = self.running_time(now);
         for id in before.keys().filter(|id| !self.roster.contains_key(id)).copied().collect::<Vec<_>>() {
             self.forget(now, id, out);
         }
@@ -238,11 +238,11 @@ impl Membership {
             .collect();
         for id in fresh {
             let presumed = core::iter::once(foca::Member::alive(id));
-            self.drive(now, out, |swim, turn| swim.apply_many(presumed, false, &mut *turn));
-            self.drive(now, out, |swim, turn| swim.announce(id, &mut *turn));
+            self.drive(now, out, |swim, runtime| swim.apply_many(presumed, false, &mut *runtime));
+            self.drive(now, out, |swim, runtime| swim.announce(id, &mut *runtime));
         }
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
-        self.settle(now, out);
+        self.resume_probing(now, out);
     }
 
     /// Handles a datagram whose signature proved that `from` sent it in `incarnation`.
@@ -258,8 +258,8 @@ impl Membership {
         out: &mut Datagrams,
     ) -> Result<(), Dropped> {
         let mut datagram = self.admit(from, incarnation, data)?;
-        let now = self.awake(now);
-        let renewal = self.renewal_heard(&datagram);
+        let now = self.running_time(now);
+        let renewal = self.highest_own_renewal(&datagram);
         if renewal > self.swim.identity().renewal {
             self.renew_above(now, renewal, out);
         }
@@ -267,38 +267,39 @@ impl Membership {
             let (me, roster) = (*self.swim.identity(), &self.roster);
             updates.retain(|member| {
                 let id = member.id();
-                if id.node == me.node { *id == me } else { is_believed(roster, id) }
+                if id.node == me.node { *id == me } else { is_current(roster, id) }
             });
         }
         // Encode the filtered datagram again, so that foca reads exactly what was validated.
         let mut checked = core::mem::take(&mut self.scratch);
         let written = datagram.write(&mut checked).is_ok();
-        let taken = written && self.drive(now, out, |swim, turn| swim.handle_data(&checked, &mut *turn)).is_some();
+        let taken =
+            written && self.drive(now, out, |swim, runtime| swim.handle_data(&checked, &mut *runtime)).is_some();
         self.scratch = checked;
-        self.settle(now, out);
+        self.resume_probing(now, out);
         if taken { Ok(()) } else { Err(Dropped::Malformed) }
     }
 
     /// Fires all timers that are due.
     pub fn tick(&mut self, now: Now, out: &mut Datagrams) {
-        let now = self.awake(now);
+        let now = self.running_time(now);
         // The loop terminates: no period is zero, so a timer is always set again for later than `now`, in its one slot.
         while let Some(due) = self.timers.pop(now) {
             match due {
                 Due::Announce => self.announce(now, out),
                 Due::Swim(timer) => {
-                    let done = self.drive(now, out, |swim, turn| swim.handle_timer(timer, &mut *turn));
+                    let done = self.drive(now, out, |swim, runtime| swim.handle_timer(timer, &mut *runtime));
                     debug_assert!(done.is_some(), "foca got a timer out of order");
                 }
             }
         }
-        self.settle(now, out);
+        self.resume_probing(now, out);
     }
 
     /// When [`Membership::tick`] must be called next; `None` before the first member list is set.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonoUs> {
-        self.timers.next().map(|at| at.saturating_add(self.slept_us))
+        self.timers.next().map(|at| at.saturating_add(self.paused_us))
     }
 
     /// Whether `node` seems alive. True for this node itself; false for non-members and members that were never
@@ -355,7 +356,7 @@ impl Membership {
                 if id.node == self.me {
                     return Err(Dropped::Malformed);
                 }
-                if !is_believed(&self.roster, id) {
+                if !is_current(&self.roster, id) {
                     return Err(Dropped::Stranger);
                 }
             }
@@ -365,7 +366,7 @@ impl Membership {
     }
 
     /// The highest renewal of this node's current incarnation that a datagram mentions.
-    fn renewal_heard(&self, datagram: &Datagram) -> u32 {
+    fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
             .chain(core::iter::once(&datagram.header.dst))
@@ -380,7 +381,7 @@ impl Membership {
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
-            self.drive(now, out, |swim, turn| swim.change_identity(next, &mut *turn));
+            self.drive(now, out, |swim, runtime| swim.change_identity(next, &mut *runtime));
         }
     }
 
@@ -391,17 +392,17 @@ impl Membership {
             .chain(self.roster.range(..=self.announced))
             .filter(|(id, _)| **id != self.me && !self.alive.contains(id))
             .take(ANNOUNCES_MAX)
-            .map(|(id, incarnation)| self.known_as(*id, *incarnation))
+            .map(|(id, incarnation)| self.identity_of(*id, *incarnation))
             .collect();
         for id in targets {
             self.announced = id.node;
-            self.drive(now, out, |swim, turn| swim.announce(id, &mut *turn));
+            self.drive(now, out, |swim, runtime| swim.announce(id, &mut *runtime));
         }
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
     /// The identity that foca has for a member. An announce to it shows the member which renewal this node has for it.
-    fn known_as(&self, node: NodeId, incarnation: Incarnation) -> Identity {
+    fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
     }
@@ -410,8 +411,8 @@ impl Membership {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node).copied();
         if let Some(id) = known.filter(|id| id.node != self.me) {
             let down = core::iter::once(foca::Member::down(id));
-            self.drive(now, out, |swim, turn| swim.apply_many(down, false, &mut *turn));
-            self.drive(now, out, |swim, turn| swim.handle_timer(Timer::RemoveDown(id), &mut *turn));
+            self.drive(now, out, |swim, runtime| swim.apply_many(down, false, &mut *runtime));
+            self.drive(now, out, |swim, runtime| swim.handle_timer(Timer::RemoveDown(id), &mut *runtime));
         }
         self.timers.forget(node);
         self.alive.remove(&node);
@@ -419,18 +420,18 @@ impl Membership {
 
     /// Makes foca resume probing. After a change of its identity, foca stays disconnected until it receives a datagram.
     /// Applying an empty list of updates makes it notice that it has members.
-    fn settle(&mut self, now: MonoUs, out: &mut Datagrams) {
-        self.drive(now, out, |swim, turn| swim.apply_many(core::iter::empty(), false, &mut *turn));
+    fn resume_probing(&mut self, now: MonoUs, out: &mut Datagrams) {
+        self.drive(now, out, |swim, runtime| swim.apply_many(core::iter::empty(), false, &mut *runtime));
     }
 
     /// The monotonic time without the periods in which this process was paused.
     ///
     /// After a pause, the acks of other members are still unread in the socket. By the real clock, all would time out.
-    fn awake(&mut self, now: Now) -> MonoUs {
-        let seen = now.mono_us.saturating_sub(self.slept_us);
+    fn running_time(&mut self, now: Now) -> MonoUs {
+        let seen = now.mono_us.saturating_sub(self.paused_us);
         match self.timers.next() {
-            Some(due) if seen.saturating_sub(due) > self.pause_us => {
-                self.slept_us += seen - due;
+            Some(due) if seen.saturating_sub(due) > self.pause_min_us => {
+                self.paused_us += seen - due;
                 due
             }
             _ => seen,
@@ -442,20 +443,21 @@ impl Membership {
         &mut self,
         now: MonoUs,
         out: &mut Datagrams,
-        call: impl FnOnce(&mut Swim, &mut Turn<'_>) -> Result<(), foca::Error>,
+        call: impl FnOnce(&mut Swim, &mut FocaRuntime<'_>) -> Result<(), foca::Error>,
     ) -> Option<()> {
-        let mut turn = Turn { now, roster: &self.roster, timers: &mut self.timers, alive: &mut self.alive, out };
-        call(&mut self.swim, &mut turn).ok()
+        let mut runtime =
+            FocaRuntime { now, roster: &self.roster, timers: &mut self.timers, alive: &mut self.alive, out };
+        call(&mut self.swim, &mut runtime).ok()
     }
 }
 
 /// Whether `id` is a member with its current incarnation and a plausible renewal.
-fn is_believed(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
+fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }
 
 /// Receives the sends, timers and notifications of one call of foca.
-struct Turn<'a> {
+struct FocaRuntime<'a> {
     now: MonoUs,
     roster: &'a BTreeMap<NodeId, Incarnation>,
     timers: &'a mut Timers,
@@ -463,7 +465,7 @@ struct Turn<'a> {
     out: &'a mut Datagrams,
 }
 
-impl foca::Runtime<Identity> for Turn<'_> {
+impl foca::Runtime<Identity> for FocaRuntime<'_> {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         match notification {
             Notification::MemberUp(id) => drop(self.alive.insert(id.node)),
@@ -476,7 +478,7 @@ impl foca::Runtime<Identity> for Turn<'_> {
     }
 
     fn send_to(&mut self, to: Identity, data: &[u8]) {
-        if is_believed(self.roster, &to) {
+        if is_current(self.roster, &to) {
             self.out.push((to.node, Bytes::copy_from_slice(data)));
         }
     }

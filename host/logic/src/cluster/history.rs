@@ -1,6 +1,6 @@
 //! The latest changes of the epoch log, with their time and author: what `mks epoch` shows.
 
-use super::change::Wish;
+use super::change::ChangeRequest;
 use super::{Copies, Entry, NAME_BYTES_MAX, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId};
 use alloc::boxed::Box;
@@ -69,7 +69,7 @@ impl Entry {
     }
 
     /// The text of the entry for the history; `None` for internal steps, and for entries that changed nothing.
-    fn tells(&self, before: Epoch, after: Epoch) -> Option<String> {
+    fn history_text(&self, before: Epoch, after: Epoch) -> Option<String> {
         Some(match self {
             Self::Found { partition_bits, .. } => format!("the cluster was created with 2^{partition_bits} partitions"),
             Self::Open { node, .. } if before < after => format!("{node} joined the cluster"),
@@ -81,7 +81,7 @@ impl Entry {
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
             Self::Access { change, .. } => change.to_string(),
             Self::Advance => PERIODIC.to_string(),
-            Self::Change { wish, .. } => wish.to_string(),
+            Self::Change { request, .. } => request.to_string(),
             Self::Left { node } => format!("{node} has left"),
             Self::Level { level, .. } => format!("the cluster reached level {level}: all members support it"),
             Self::Open { .. }
@@ -99,12 +99,12 @@ impl Entry {
             | Self::ReleasePlugin { .. }
             | Self::ResumePlugin { .. }
             | Self::ShadowPlugin { .. } => return None,
-            Self::Signed { entry, .. } => return entry.tells(before, after),
+            Self::Signed { entry, .. } => return entry.history_text(before, after),
         })
     }
 }
 
-impl core::fmt::Display for Wish {
+impl core::fmt::Display for ChangeRequest {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::Accept { node } => write!(f, "{node} was accepted, and gets its share of the data"),
@@ -141,14 +141,14 @@ impl State {
     /// The text that the history would have for an entry of an operator.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
-        entry.tells(self.epoch, self.epoch).or_else(|| self.tells_of_plugin(entry))
+        entry.history_text(self.epoch, self.epoch).or_else(|| self.plugin_history_text(entry))
     }
 
     /// Adds the events of an applied entry to the history.
-    pub(super) fn note(&mut self, signed: &Signed<'_>, before: Epoch, change_before: Option<(u64, u32)>) {
-        let mut tell = |what: String| remember(&mut self.history, self.epoch, signed, what);
-        if let Some(what) = signed.entry.tells(before, self.epoch) {
-            tell(what);
+    pub(super) fn record_history(&mut self, signed: &Signed<'_>, before: Epoch, change_before: Option<(u64, u32)>) {
+        let mut record = |what: String| push_event(&mut self.history, self.epoch, signed, what);
+        if let Some(what) = signed.entry.history_text(before, self.epoch) {
+            record(what);
         }
         let now = self.change.as_ref().map(|change| (change.id, change.moving));
         let begins = matches!(signed.entry, Entry::Begin { .. } | Entry::BeginCopies { .. });
@@ -162,30 +162,30 @@ impl State {
                     format!("; keyspace {:?} goes from n = {} to {}", keyspace.name, keyspace.n, copies.n)
                 })
             };
-            tell(format!("change {id} began: {moving} partitions move{}", copies.filter_map(of).collect::<String>()));
+            record(format!("change {id} began: {moving} partitions move{}", copies.filter_map(of).collect::<String>()));
         }
         if let (Some((id, _)), None) = (change_before, now) {
-            tell(format!("change {id} ended"));
+            record(format!("change {id} ended"));
         } else if now.is_none() && begins {
-            tell(format!("change {} ended: nothing had to move", self.changes));
+            record(format!("change {} ended: nothing had to move", self.changes));
         }
     }
 }
 
 impl State {
     /// Adds the event of a plugin entry to the history, and arms the plugins that all living members have.
-    pub(super) fn note_plugins(&mut self, signed: &Signed<'_>, what: Option<String>) {
+    pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
-            remember(&mut self.history, self.epoch, signed, what);
+            push_event(&mut self.history, self.epoch, signed, what);
         }
         for plugin in self.arm_plugins() {
             let what = format!("plugin {plugin} is armed: all members have it");
-            remember(&mut self.history, self.epoch, signed, what);
+            push_event(&mut self.history, self.epoch, signed, what);
         }
     }
 }
 
-fn remember(history: &mut VecDeque<Event>, epoch: Epoch, signed: &Signed<'_>, what: String) {
+fn push_event(history: &mut VecDeque<Event>, epoch: Epoch, signed: &Signed<'_>, what: String) {
     let (at_ms, who) = (signed.at_ms, signed.who.to_string());
     match history.back_mut().filter(|last| last.what == what && last.who == who) {
         Some(last) => (last.epoch, last.at_ms, last.times) = (epoch, at_ms, last.times.saturating_add(1)),

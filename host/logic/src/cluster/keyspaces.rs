@@ -41,7 +41,7 @@ impl State {
             return Err(Refusal::Invalid("all keyspace ids are used up".to_string()));
         };
         self.keyspace_next = next;
-        self.keyspaces.insert(id, self.judged(keyspace));
+        self.keyspaces.insert(id, self.with_quarantine_flag(keyspace));
         self.advance();
         Ok(Applied::Keyspace(id))
     }
@@ -74,12 +74,12 @@ impl State {
         }
         self.check_resolver(keyspace, Some(known.resolver_hash))?;
         let (has, wanted) = (known.copies(), keyspace.copies());
-        let mut keyspace = self.judged(keyspace);
+        let mut keyspace = self.with_quarantine_flag(keyspace);
         keyspace.set_copies(has);
         self.keyspaces.insert(id, keyspace);
-        self.want(id, wanted);
+        self.request_copies(id, wanted);
         // If the new N exceeds the ring's width, request a wider ring first.
-        self.asked += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
+        self.requested_changes += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
         self.fit_shadow(id);
         self.advance();
         Ok(Applied::Keyspace(id))

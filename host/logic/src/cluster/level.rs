@@ -3,7 +3,7 @@
 //! A release may add entries, rules for applying them, and stored formats that older releases can't read. Nodes use
 //! them only when every member supports them. The level records this as a number in the epoch log that only rises.
 
-use super::{Applied, Entry, Member, Refusal, Standing, State};
+use super::{Applied, Entry, Member, MemberState, Refusal, State};
 use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -39,7 +39,7 @@ pub const QUERIES_LEVEL: u32 = 1;
 impl State {
     /// The members that were not declared dead. All of them must support a level before it is raised.
     fn living(&self) -> impl Iterator<Item = (NodeId, &Member)> {
-        let living = self.members.iter().filter(|(_, member)| member.standing != Standing::Dead);
+        let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, member)| (*node, member))
     }
 
@@ -53,16 +53,16 @@ impl State {
         if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return None;
         }
-        let level = self.living().map(|(node, member)| supports(node, member.opening)).min()??;
-        let members = self.living().map(|(node, member)| (node, member.opening)).collect();
+        let level = self.living().map(|(node, member)| supports(node, member.boot_id)).min()??;
+        let members = self.living().map(|(node, member)| (node, member.boot_id)).collect();
         (level > self.level).then_some(Entry::Level { level, members })
     }
 
-    pub(super) fn raise_level(&mut self, level: u32, asked: &BTreeMap<NodeId, u128>) -> Result<Applied, Refusal> {
+    pub(super) fn raise_level(&mut self, level: u32, polled: &BTreeMap<NodeId, u128>) -> Result<Applied, Refusal> {
         if level <= self.level {
             return Err(Refusal::Order(format!("the cluster is already at level {}", self.level)));
         }
-        if let Some((node, _)) = self.living().find(|(node, member)| asked.get(node) != Some(&member.opening)) {
+        if let Some((node, _)) = self.living().find(|(node, member)| polled.get(node) != Some(&member.boot_id)) {
             return Err(Refusal::Order(format!(
                 "{node} has started or joined since the members reported their releases; ask them again"
             )));

@@ -19,7 +19,7 @@ mod names;
 mod parts;
 mod level;
 pub mod access;
-mod birth;
+mod admission;
 mod change;
 mod copies;
 mod held_names;
@@ -29,30 +29,30 @@ mod pauses;
 mod plain;
 mod plan;
 mod plugins;
-mod seals;
+mod gc;
 mod shadows;
-mod table;
+mod ring_digest;
 #[cfg(test)]
 mod tests;
 mod voters;
 pub mod gossip;
 
 use access::{Access, AccessChange, Credential};
-pub use birth::Openings;
-pub use change::{Change, REMOVED_MAX, Removed, Tables, Wish};
+pub use admission::BootIds;
+pub use change::{Change, ChangeRequest, Owners, REMOVED_MAX, Removed};
+pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use held_names::HeldName;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
 pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
-pub use parts::{Addresses, Copies, Keyspace, Member, Standing};
+pub use parts::{Addresses, Copies, Keyspace, Member, MemberState};
 pub use plan::{Load, Plan};
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
 pub use refusal::Refusal;
-pub use seals::{Awaited, CONFIRM_MAX, Mark, Seals};
+pub use ring_digest::RingDigest;
 pub use shadows::{Shadow, Shadows};
-pub use table::TableDigest;
 pub use voters::VOTERS_MAX;
 
 /// Maximum number of members of a cluster.
@@ -68,7 +68,7 @@ pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
 /// Number of earlier boot ids that are kept per member, so that a late entry of an earlier process is recognised.
 pub const SUPERSEDED_MAX: usize = 8;
 /// Maximum number of boot ids that a data directory may report in [`BootIds::since`].
-pub const OPENINGS_MAX: usize = 1024;
+pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
@@ -92,9 +92,9 @@ pub struct State {
     /// Number of changes that have begun.
     pub changes: u64,
     /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
-    pub asked: u64,
+    pub requested_changes: u64,
     /// The value of [`Self::requested_changes`] for which the latest ring was computed.
-    pub settled: u64,
+    pub planned_changes: u64,
     /// Former members.
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] events, oldest first.
@@ -111,7 +111,7 @@ pub struct State {
     /// Installed plugins, by content hash.
     pub plugins: BTreeMap<ResolverHash, Plugin>,
     /// Progress of tombstone GC.
-    pub seals: Seals,
+    pub gc: GcState,
     /// The plugin on trial in each keyspace. It gets the resolver's conflicts but decides nothing: [`Self::shadowed`].
     pub shadows: BTreeMap<KeyspaceId, ResolverHash>,
     /// Requested N, R and W of the keyspaces whose change has not begun yet.
@@ -151,14 +151,14 @@ pub enum Entry {
         /// Random id of the node's data directory.
         directory: u128,
         /// Random id of the process that opened the data directory.
-        opening: u128,
+        boot_id: u128,
         addresses: Addresses,
         /// The node's failure domain. Ignored for a known member once the cluster is formed.
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
         /// The boot ids stored in the data directory. They reveal an old copy of the directory.
-        openings: Openings,
+        boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
     Form {
@@ -166,25 +166,21 @@ pub enum Entry {
         ring: Ring,
     },
     /// Creates a keyspace.
-    CreateKeyspace {
-        keyspace: Keyspace,
-    },
+    CreateKeyspace { keyspace: Keyspace },
     /// Replaces the definition of the keyspace with this name. A new N takes effect after a change has moved the data.
-    AlterKeyspace {
-        keyspace: Keyspace,
-    },
+    AlterKeyspace { keyspace: Keyspace },
     /// Begins the next epoch without a change of the configuration. Proposed periodically.
     Advance,
     /// An operator requests a membership change.
     Change {
-        wish: Wish,
+        request: ChangeRequest,
         /// The epoch of the plan that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
     /// Begins a change to the next ring. The leader computes it ([`State::begin_entry`]), and every node verifies it.
     Begin {
         /// The value of [`State::requested_changes`] when the ring was computed.
-        asked: u64,
+        requested_changes: u64,
         ring: Ring,
     },
     /// A new owner has fetched these partitions completely. A partition is cut over when all its new owners have it.
@@ -201,9 +197,7 @@ pub enum Entry {
         node: NodeId,
     },
     /// Removes a leaving member that owns no partition and has transferred all its data.
-    Left {
-        node: NodeId,
-    },
+    Left { node: NodeId },
     /// Wraps an entry with its author and time, for the history. `plain.rs` finds this variant by its name.
     Signed {
         /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
@@ -228,14 +222,9 @@ pub enum Entry {
         role: Role,
     },
     /// A member has fetched, validated and compiled a plugin.
-    HoldPlugin {
-        plugin: ResolverHash,
-        node: NodeId,
-    },
+    HoldPlugin { plugin: ResolverHash, node: NodeId },
     /// Removes a plugin that no keyspace uses.
-    RemovePlugin {
-        plugin: ResolverHash,
-    },
+    RemovePlugin { plugin: ResolverHash },
     /// Stops a plugin on all nodes, because it failed too often or violated a law of its contract.
     QuarantinePlugin {
         plugin: ResolverHash,
@@ -245,16 +234,14 @@ pub enum Entry {
         reason: String,
     },
     /// Ends the quarantine of a plugin.
-    ReleasePlugin {
-        plugin: ResolverHash,
-    },
+    ReleasePlugin { plugin: ResolverHash },
     /// A member coordinates no write and keeps no hint of this epoch or an earlier one, and never will again.
     Drained {
         node: NodeId,
         /// The incarnation of the process that reports.
         incarnation: Incarnation,
         /// The drained epoch, and a clock below all timestamps that the member will assign or keep in later epochs.
-        mark: Mark,
+        watermark: Watermark,
     },
     /// An owner has every record of these partitions that the other owners had when the epoch `closed` was closed.
     Confirm {
@@ -381,8 +368,8 @@ impl State {
     /// The members that should own data, as input for the ring solver.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate<'_>> {
-        let shall = |m: &Member| self.ring.is_none() || m.standing == Standing::Up;
-        let members = self.members.iter().filter(|(_, m)| shall(m));
+        let should_own = |m: &Member| self.ring.is_none() || m.state == MemberState::Up;
+        let members = self.members.iter().filter(|(_, m)| should_own(m));
         members.map(|(&node, m)| Candidate { node, zone: &m.zone, weight: m.weight }).collect()
     }
 
@@ -405,17 +392,17 @@ impl State {
         let signed = Signed::of(entry)?;
         let before = self.epoch;
         let change = self.change.as_ref().map(|change| (change.id, change.moving));
-        let of_plugin = self.tells_of_plugin(signed.entry);
-        let applied = self.take(signed.entry)?;
+        let of_plugin = self.plugin_history_text(signed.entry);
+        let applied = self.dispatch(signed.entry)?;
         self.close();
         self.release_names();
-        self.note(&signed, before, change);
+        self.record_history(&signed, before, change);
         let of_plugin = of_plugin.filter(|_| before < self.epoch);
-        self.note_plugins(&signed, of_plugin);
+        self.record_plugin_history(&signed, of_plugin);
         Ok(applied)
     }
 
-    fn take(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
+    fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
         if self.cluster == 0 && !matches!(entry, Entry::Found { .. }) {
             return Err(Refusal::Order("the cluster does not exist yet; start one node with --bootstrap".to_string()));
         }
@@ -423,17 +410,17 @@ impl State {
             Entry::Found { cluster, partition_bits, expect, resolver, resolver_hash } => {
                 self.found(*cluster, *partition_bits, *expect, resolver, *resolver_hash)
             }
-            Entry::Open { node, directory, opening, addresses, zone, weight, openings } => {
+            Entry::Open { node, directory, boot_id, addresses, zone, weight, boot_ids } => {
                 let member = Member {
                     directory: *directory,
-                    opening: *opening,
+                    boot_id: *boot_id,
                     incarnation: Incarnation(0),
                     addresses: addresses.clone(),
                     zone: zone.clone(),
                     weight: *weight,
-                    standing: Standing::Joining,
+                    state: MemberState::Joining,
                 };
-                self.open(*node, member, openings)
+                self.open(*node, member, boot_ids)
             }
             Entry::Form { ring } => self.form(ring),
             Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace),
@@ -443,8 +430,8 @@ impl State {
                 self.advance();
                 Ok(Applied::Done)
             }
-            Entry::Change { wish, seen } => self.wish(wish, *seen).map(|()| Applied::Done),
-            Entry::Begin { asked, ring } => self.begin(*asked, ring).map(|()| Applied::Done),
+            Entry::Change { request, seen } => self.request_change(request, *seen).map(|()| Applied::Done),
+            Entry::Begin { requested_changes, ring } => self.begin(*requested_changes, ring).map(|()| Applied::Done),
             Entry::Hold { change, node, partitions } => self.hold(*change, *node, partitions).map(|()| Applied::Done),
             Entry::Seen { change, node } => self.seen(*change, *node).map(|()| Applied::Done),
             Entry::Left { node } => self.left(*node).map(|()| Applied::Done),
@@ -455,8 +442,8 @@ impl State {
             Entry::RemovePlugin { plugin } => self.remove_plugin(*plugin),
             Entry::QuarantinePlugin { plugin, node, reason } => self.stop_plugin(*plugin, *node, reason),
             Entry::ReleasePlugin { plugin } => self.release_plugin(*plugin),
-            Entry::Drained { node, incarnation, mark } => {
-                self.drain(*node, *incarnation, *mark).map(|()| Applied::Done)
+            Entry::Drained { node, incarnation, watermark } => {
+                self.drain(*node, *incarnation, *watermark).map(|()| Applied::Done)
             }
             Entry::Confirm { node, closed, changes, partitions } => {
                 self.confirm(*node, *closed, *changes, partitions).map(|()| Applied::Done)
@@ -502,7 +489,7 @@ impl State {
         let Some(resolver_hash) = self.default_resolver_hash else {
             return Err(Refusal::Order("the cluster was created without a default resolver".to_string()));
         };
-        let Copies { n, r, w } = Copies::usual(ring.width().min(3));
+        let Copies { n, r, w } = Copies::majority(ring.width().min(3));
         let keyspace = Keyspace {
             name: DEFAULT_KEYSPACE.to_string(),
             n,
@@ -518,7 +505,7 @@ impl State {
         };
         self.ring = Some(ring.clone());
         for member in self.members.values_mut() {
-            member.standing = Standing::Up;
+            member.state = MemberState::Up;
         }
         self.keyspaces.insert(KeyspaceId(self.keyspace_next), keyspace);
         self.keyspace_next += 1;

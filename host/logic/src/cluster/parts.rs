@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The state of a member in its life cycle.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-pub enum Standing {
+pub enum MemberState {
     /// The node has joined, and owns no data until an operator accepts it.
     #[default]
     Joining,
@@ -23,7 +23,7 @@ pub enum Standing {
     Dead,
 }
 
-impl Standing {
+impl MemberState {
     /// The state's name in messages and in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -50,7 +50,7 @@ pub struct Copies {
 impl Copies {
     /// `n` owners with majority quorums, which is the default.
     #[must_use]
-    pub const fn usual(n: u8) -> Self {
+    pub const fn majority(n: u8) -> Self {
         Self { n, r: n / 2 + 1, w: n / 2 + 1 }
     }
 
@@ -87,7 +87,7 @@ pub struct Member {
     /// Random id of the data directory, chosen at its creation. A node id never moves to another directory.
     pub directory: u128,
     /// Random id of the latest admitted process that opened the data directory.
-    pub opening: u128,
+    pub boot_id: u128,
     /// The incarnation granted to the process `boot_id`; zero before the first admission.
     pub incarnation: Incarnation,
     pub addresses: Addresses,
@@ -95,7 +95,7 @@ pub struct Member {
     pub zone: String,
     /// Share of the data relative to other members; the default is 100.
     pub weight: u32,
-    pub standing: Standing,
+    pub state: MemberState,
 }
 
 /// Name of the built-in resolver that keeps the version with the latest timestamp.
@@ -131,7 +131,7 @@ impl Keyspace {
     /// The rules by which versions of a key supersede one another.
     #[must_use]
     pub const fn policy(&self) -> Policy {
-        let resolver = if self.quarantined { ResolverHash::NOBODY } else { self.resolver_hash };
+        let resolver = if self.quarantined { ResolverHash::NONE } else { self.resolver_hash };
         Policy { resolver, causal: self.causal, role: self.role }
     }
 
@@ -190,14 +190,14 @@ impl Keyspace {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }
         // Without a context, a client's write of the merged value could not replace the siblings.
-        if self.role == Role::Merger && !self.causal {
+        if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
             ));
         }
         // An expired value would still take part in later conflicts.
-        if self.role == Role::Settler && ttl_ms != 0 {
+        if self.role == Role::WriteMerger && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \
                  have a lifetime; set it to 0",
@@ -210,7 +210,7 @@ impl Keyspace {
 
 impl Member {
     pub(super) fn check(&self, node: NodeId) -> Result<(), Refusal> {
-        if self.directory == 0 || self.opening == 0 {
+        if self.directory == 0 || self.boot_id == 0 {
             return Err(Refusal::Invalid(format!("{node} sent no id for its data directory or for its process")));
         }
         if self.weight == 0 || self.weight > WEIGHT_MAX {

@@ -1,6 +1,6 @@
 //! Dry runs: computes which partitions a change would move, before an operator requests it.
 
-use super::change::Wish;
+use super::change::ChangeRequest;
 use super::{Copies, Keyspace, Refusal, State};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::model::id::{Epoch, NodeId};
@@ -43,10 +43,10 @@ impl State {
     ///
     /// # Errors
     /// The [`Refusal`] that the epoch log would return for the requests.
-    pub fn plan(&self, wishes: &[Wish]) -> Result<Plan, Refusal> {
+    pub fn plan(&self, requests: &[ChangeRequest]) -> Result<Plan, Refusal> {
         let mut then = self.clone();
-        for wish in wishes {
-            then.wish(wish, None)?;
+        for request in requests {
+            then.request_change(request, None)?;
         }
         let copies = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
         Ok(self.compare((self.latest_ring()?, copies), (&then.solve()?, copies)))
@@ -61,7 +61,7 @@ impl State {
         let mut then = self.clone();
         then.alter_keyspace(keyspace)?;
         let old = self.latest_ring()?;
-        let solved = then.is_unsettled().then(|| then.solve()).transpose()?;
+        let solved = then.has_pending_requests().then(|| then.solve()).transpose()?;
         let known = self.keyspace(&keyspace.name).and_then(|(id, _)| self.copies(id));
         let before = known.map_or(keyspace.copies(), |(_, next)| next);
         Ok(self.compare((old, before), (solved.as_ref().unwrap_or(old), keyspace.copies())))

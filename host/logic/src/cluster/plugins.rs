@@ -9,7 +9,7 @@
 //!   or the keyspaces get another resolver.
 
 use super::names::{AT, check_name, check_version, full_name};
-use super::{Applied, Entry, Keyspace, Refusal, Standing, State};
+use super::{Applied, Entry, Keyspace, MemberState, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeSet;
@@ -72,7 +72,7 @@ impl State {
     /// The living members that do not have the plugin yet. This includes members that joined after it was armed.
     #[must_use]
     pub fn plugin_waits(&self, plugin: &Plugin) -> Vec<NodeId> {
-        let members = self.members.iter().filter(|(_, member)| member.standing != Standing::Dead);
+        let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         members.map(|(node, _)| *node).filter(|node| !plugin.holders.contains(node)).collect()
     }
 
@@ -95,7 +95,7 @@ impl State {
         if !self.members.contains_key(&node) {
             return Err(Refusal::NodeUnknown { node });
         }
-        if hash == ResolverHash::NOBODY || bytes == 0 {
+        if hash == ResolverHash::NONE || bytes == 0 {
             return Err(Refusal::Invalid("the plugin is empty".to_string()));
         }
         let builtin = |keyspace: &&Keyspace| keyspace.resolver_hash == hash && !keyspace.resolver.contains(AT);
@@ -107,8 +107,8 @@ impl State {
         }
         if let Some(known) = self.plugins.get_mut(&hash) {
             if (&known.name[..], &known.version[..], known.bytes, known.role) != (name, version, bytes, role) {
-                let (known, said) = (known.full_name(), full_name(name, version));
-                return Err(Refusal::Invalid(format!("the plugin {hash:?} calls itself {known}, not {said}")));
+                let (known, given) = (known.full_name(), full_name(name, version));
+                return Err(Refusal::Invalid(format!("the plugin {hash:?} calls itself {known}, not {given}")));
             }
             known.holders.insert(node);
             return Ok(Applied::Done);
@@ -176,7 +176,7 @@ impl State {
         // Keep the first report. Later reports from other members describe the same fault.
         if plugin.quarantine.is_none() {
             plugin.quarantine = Some(Quarantine { node, reason: reason.to_string(), since });
-            self.ask(hash, false);
+            self.set_enabled(hash, false);
             self.advance();
         }
         Ok(Applied::Done)
@@ -184,16 +184,16 @@ impl State {
 
     pub(super) fn unquarantine(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
         if self.known_plugin(hash)?.quarantine.take().is_some() {
-            self.ask(hash, true);
+            self.set_enabled(hash, true);
             self.advance();
         }
         Ok(Applied::Done)
     }
 
     /// Sets or clears the `quarantined` flag of all keyspaces that use a plugin.
-    fn ask(&mut self, hash: ResolverHash, asked: bool) {
+    fn set_enabled(&mut self, hash: ResolverHash, enabled: bool) {
         for keyspace in self.keyspaces.values_mut().filter(|keyspace| keyspace.resolver_hash == hash) {
-            keyspace.quarantined = !asked;
+            keyspace.quarantined = !enabled;
         }
     }
 
@@ -220,7 +220,7 @@ impl State {
                 keyspace.role.name()
             )));
         }
-        if keyspace.causal && plugin.role.settles() {
+        if keyspace.causal && plugin.role.resolves_on_write() {
             return Err(Refusal::Invalid(format!(
                 "{full_name} discards concurrent versions, so keyspace {:?}, which is causal, can't use it: two owners \
                  could discard different ones and lose both",
@@ -240,7 +240,7 @@ impl State {
     }
 
     /// Returns the keyspace with `quarantined` taken from its plugin. The value in the entry is ignored.
-    pub(super) fn judged(&self, keyspace: &Keyspace) -> Keyspace {
+    pub(super) fn with_quarantine_flag(&self, keyspace: &Keyspace) -> Keyspace {
         let plugin = self.plugins.get(&keyspace.resolver_hash);
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
@@ -273,7 +273,7 @@ impl State {
     }
 
     /// The history text of a plugin entry; `None` for other entries. Call this before the entry is applied.
-    pub(super) fn tells_of_plugin(&self, entry: &Entry) -> Option<String> {
+    pub(super) fn plugin_history_text(&self, entry: &Entry) -> Option<String> {
         let named = |hash: &ResolverHash| self.plugins.get(hash).map(Plugin::full_name);
         Some(match entry {
             Entry::InstallPlugin { node, name, version, .. } => {

@@ -17,35 +17,25 @@ pub enum Refusal {
     #[error(
         "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
     )]
-    IdTaken {
-        node: NodeId,
-    },
+    IdTaken { node: NodeId },
     /// Another process opened the same data directory later.
     #[error("another process has opened the data directory of {node} since, so this process must stop")]
-    Superseded {
-        node: NodeId,
-    },
+    Superseded { node: NodeId },
     /// The node left the cluster.
     #[error(
         "{node} has left this cluster, and its id can't be used again. Start it with an empty data directory and a new \
          node id"
     )]
-    Removed {
-        node: NodeId,
-    },
+    Removed { node: NodeId },
     /// The data directory is an old copy, such as a restored backup.
     #[error(
         "the data directory of {node} is an old copy: the node has run since the copy was made. It would bring back \
          values that were overwritten or deleted since. Start with an empty data directory and a new node id, and let \
          that node replace {node}"
     )]
-    RolledBack {
-        node: NodeId,
-    },
+    RolledBack { node: NodeId },
     #[error("there is no member {node}; `mks node list` shows the members")]
-    NodeUnknown {
-        node: NodeId,
-    },
+    NodeUnknown { node: NodeId },
     /// The configuration has changed since the plan was made.
     #[error("the plan was made in epoch {}, and now it is {}. Nothing was changed; look at a new plan", seen.0, now.0)]
     Stale {

@@ -95,28 +95,19 @@ pub enum RingError {
         "a ring of {members} nodes has 1 to {} owners per partition, not {width}",
         (*.members).min(usize::from(RING_WIDTH_MAX))
     )]
-    Width {
-        width: u8,
-        members: usize,
-    },
+    Width { width: u8, members: usize },
     /// Too many nodes.
     #[error("a ring has at most {CANDIDATES_MAX} nodes, not {0}")]
     Members(usize),
     /// A node's weight is out of range.
     #[error("the weight of {node} is {weight}; it must be 1 to {WEIGHT_MAX} (100 is usual)")]
-    Weight {
-        node: NodeId,
-        weight: u32,
-    },
+    Weight { node: NodeId, weight: u32 },
     /// A node is listed twice.
     #[error("{0} is listed twice")]
     Twice(NodeId),
     /// The previous ring has another number of partitions. That number is fixed at bootstrap.
     #[error("the ring has {previous} partitions, which can't change to {next}")]
-    Resized {
-        previous: usize,
-        next: usize,
-    },
+    Resized { previous: usize, next: usize },
     /// The number of slots does not match the ring's partitions and width.
     #[error("the ring has {slots} slots where {expected} were expected")]
     Shape {
@@ -126,19 +117,13 @@ pub enum RingError {
     },
     /// An owner is not a member.
     #[error("{partition} is assigned to {node}, which is not a member")]
-    Stranger {
-        partition: PartitionId,
-        node: NodeId,
-    },
+    NotMember { partition: PartitionId, node: NodeId },
     /// A partition has one owner twice.
     #[error("{partition} is assigned to {node} twice")]
-    Repeated {
-        partition: PartitionId,
-        node: NodeId,
-    },
+    Repeated { partition: PartitionId, node: NodeId },
     /// The owners of a partition are not spread over as many zones as possible.
     #[error("the owners of {0} are in fewer zones than they could")]
-    Crowded(PartitionId),
+    TooFewZones(PartitionId),
     /// A node owns more than its weight allows.
     #[error("{node} owns {slots} slots, its weight allows {allowed}")]
     Unbalanced {
@@ -205,7 +190,7 @@ impl Ring {
         for (p, owners) in self.iter() {
             let mut row = Vec::with_capacity(layout.width);
             for &node in owners {
-                let &i = index.get(&node).ok_or(RingError::Stranger { partition: p, node })?;
+                let &i = index.get(&node).ok_or(RingError::NotMember { partition: p, node })?;
                 if row.contains(&i) {
                     return Err(RingError::Repeated { partition: p, node });
                 }
@@ -213,7 +198,7 @@ impl Ring {
                 row.push(i);
             }
             if !layout.is_spread(&row, &spread) {
-                return Err(RingError::Crowded(p));
+                return Err(RingError::TooFewZones(p));
             }
         }
         for ((&node, &slots), allowed) in layout.nodes.iter().zip(&slots).zip(layout.allowed()) {

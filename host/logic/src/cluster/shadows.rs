@@ -107,15 +107,15 @@ fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Key
             "keyspace {name:?} has the data type {resolver}, which merges versions itself; a resolver can't shadow it"
         )),
         (Role::Resolver, Role::Resolver) if !keyspace.causal => Ok(()),
-        (Role::Merger, Role::Merger) | (Role::Settler, Role::Settler) => Ok(()),
-        (Role::Resolver | Role::Settler, other) if other.settles() && !keyspace.causal => {
+        (Role::ReadMerger, Role::ReadMerger) | (Role::WriteMerger, Role::WriteMerger) => Ok(()),
+        (Role::Resolver | Role::WriteMerger, other) if other.resolves_on_write() && !keyspace.causal => {
             Err(format!("{plugin} can't shadow {resolver}: one resolves by metadata, the other by value"))
         }
-        (Role::Resolver | Role::Settler, _) => Err(format!(
+        (Role::Resolver | Role::WriteMerger, _) => Err(format!(
             "{plugin} can't shadow {resolver}: it resolves conflicts when they are written, and owners of keyspace \
              {name:?} keep all siblings"
         )),
-        (Role::Merger, _) => Err(format!(
+        (Role::ReadMerger, _) => Err(format!(
             "{plugin} can't shadow {resolver}: it merges siblings when they are read, and keyspace {name:?} does not"
         )),
     }

@@ -8,7 +8,7 @@ mod copies;
 mod keyspaces;
 mod level;
 mod plugins;
-mod seals;
+mod gc;
 mod voters;
 
 fn found() -> Entry {
@@ -27,15 +27,15 @@ fn addresses(node: u64) -> Addresses {
 }
 
 /// The entry that admits `node` with the data directory id `100 + node`.
-fn open(node: u64, opening: u128) -> Entry {
+fn open(node: u64, boot_id: u128) -> Entry {
     Entry::Open {
         node: NodeId(node),
         directory: 100 + u128::from(node),
-        opening,
+        boot_id,
         addresses: addresses(node),
         zone: String::new(),
         weight: 100,
-        openings: Openings::default(),
+        boot_ids: BootIds::default(),
     }
 }
 
@@ -123,8 +123,8 @@ fn check_refusal(claim: &str, state: &State, entry: &Entry, why: Why) {
 
 #[test]
 fn a_refused_entry_gives_the_reason_and_changes_nothing() {
-    let unborn = State::default();
-    let born = after(&[found()]);
+    let empty = State::default();
+    let founded_state = after(&[found()]);
     let (joined, formed) = (joined(), formed());
     let form = joined.form_entry().unwrap();
     let lone = |zone: &str, weight| with(&open(4, 41), |_, z, w| (*z, *w) = (zone.into(), weight));
@@ -136,25 +136,25 @@ fn a_refused_entry_gives_the_reason_and_changes_nothing() {
         resolver: resolver.into(),
         resolver_hash: ResolverHash([7; 32]),
     };
-    let stolen = |directory, opening| Entry::Open {
+    let stolen = |directory, boot_id| Entry::Open {
         node: NodeId(1),
         directory,
-        opening,
+        boot_id,
         addresses: addresses(1),
         zone: String::new(),
         weight: 100,
-        openings: Openings::default(),
+        boot_ids: BootIds::default(),
     };
     let claims: &[(&str, &State, Entry, Why)] = &[
-        ("no node joins before bootstrap", &unborn, open(1, 11), Why::Order("does not exist yet")),
-        ("no epoch begins before bootstrap", &unborn, Entry::Advance, Why::Order("does not exist yet")),
-        ("a cluster is founded once", &born, found(), Why::Order("already")),
-        ("the cluster id is not zero", &unborn, founded(0, 8, 3, "lww"), Why::Invalid("zero")),
-        ("too few partitions", &unborn, founded(1, 0, 3, "lww"), Why::Invalid("partitions")),
-        ("too many partitions", &unborn, founded(1, 15, 3, "lww"), Why::Invalid("2^15")),
-        ("at least one node is expected", &unborn, founded(1, 8, 0, "lww"), Why::Invalid("not 0")),
-        ("too many nodes are expected", &unborn, founded(1, 8, 1025, "lww"), Why::Invalid("1025")),
-        ("a resolver has a name", &unborn, founded(1, 8, 3, ""), Why::Invalid("resolver")),
+        ("no node joins before bootstrap", &empty, open(1, 11), Why::Order("does not exist yet")),
+        ("no epoch begins before bootstrap", &empty, Entry::Advance, Why::Order("does not exist yet")),
+        ("a cluster is founded once", &founded_state, found(), Why::Order("already")),
+        ("the cluster id is not zero", &empty, founded(0, 8, 3, "lww"), Why::Invalid("zero")),
+        ("too few partitions", &empty, founded(1, 0, 3, "lww"), Why::Invalid("partitions")),
+        ("too many partitions", &empty, founded(1, 15, 3, "lww"), Why::Invalid("2^15")),
+        ("at least one node is expected", &empty, founded(1, 8, 0, "lww"), Why::Invalid("not 0")),
+        ("too many nodes are expected", &empty, founded(1, 8, 1025, "lww"), Why::Invalid("1025")),
+        ("a resolver has a name", &empty, founded(1, 8, 3, ""), Why::Invalid("resolver")),
         ("an id stays with its directory", &joined, stolen(999, 12), Why::IdTaken),
         ("a directory id is not zero", &joined, stolen(0, 12), Why::Invalid("directory")),
         ("a boot id is not zero", &joined, stolen(101, 0), Why::Invalid("process")),
@@ -169,7 +169,7 @@ fn a_refused_entry_gives_the_reason_and_changes_nothing() {
         ("an address has no spaces", &joined, at("ho st:1"), Why::Invalid("host:port")),
         ("an address is short", &joined, at(&format!("{}:1", "h".repeat(300))), Why::Invalid("host:port")),
         ("an address belongs to one node", &joined, at("host2:7003"), Why::Invalid("and n2 have the same address")),
-        ("the ring waits for all expected nodes", &born, form.clone(), Why::Order("0 of 3")),
+        ("the ring waits for all expected nodes", &founded_state, form.clone(), Why::Order("0 of 3")),
         ("the ring is made once", &formed, form, Why::Order("already formed")),
         ("a ring is verified", &joined, Entry::Form { ring: Ring::default() }, Why::Invalid("owners per partition")),
         ("a forming cluster has no keyspaces", &joined, create("a", 3, 2, 2), Why::Order("3 of 3")),
@@ -261,8 +261,8 @@ fn each_boot_id_gets_its_own_incarnation() {
     assert_eq!(state.apply(&open(1, 12)), Ok(Applied::Opened(Incarnation(2))));
     assert_eq!(state.apply(&open(1, 12)), Ok(Applied::Opened(Incarnation(2))));
     check_refusal("a late entry does not fence the current process", &state, &open(1, 11), Why::Superseded);
-    for opening in 13..40 {
-        state.apply(&open(1, opening)).unwrap();
+    for boot_id in 13..40 {
+        state.apply(&open(1, boot_id)).unwrap();
     }
     assert_eq!(state.superseded[&NodeId(1)].len(), SUPERSEDED_MAX);
     assert_eq!(state.members[&NodeId(1)].incarnation, Incarnation(29));
@@ -330,31 +330,31 @@ fn the_number_of_members_is_bounded() {
     state.apply(&open(7, 42)).expect("a member may restart in a full cluster");
 }
 
-fn wishes() -> impl Strategy<Value = Wish> {
+fn requests() -> impl Strategy<Value = ChangeRequest> {
     let node = || (1u64..7).prop_map(NodeId);
     prop_oneof![
-        node().prop_map(|node| Wish::Accept { node }),
-        (node(), any::<bool>()).prop_map(|(node, dead)| Wish::Leave { node, dead }),
-        (node(), node(), any::<bool>()).prop_map(|(gone, by, dead)| Wish::Replace { gone, by, dead }),
-        (node(), 0u32..3).prop_map(|(node, weight)| Wish::Weight { node, weight: weight * 100 }),
-        (node(), 0u8..3).prop_map(|(node, zone)| Wish::Zone { node, zone: "z".repeat(zone.into()) }),
+        node().prop_map(|node| ChangeRequest::Accept { node }),
+        (node(), any::<bool>()).prop_map(|(node, dead)| ChangeRequest::Leave { node, dead }),
+        (node(), node(), any::<bool>()).prop_map(|(gone, by, dead)| ChangeRequest::Replace { gone, by, dead }),
+        (node(), 0u32..3).prop_map(|(node, weight)| ChangeRequest::Weight { node, weight: weight * 100 }),
+        (node(), 0u8..3).prop_map(|(node, zone)| ChangeRequest::Zone { node, zone: "z".repeat(zone.into()) }),
     ]
 }
 
 fn entries() -> impl Strategy<Value = Vec<Entry>> {
-    let opens = (0u64..6, 0u128..4, 0u128..6, 0u32..3, 0u64..7).prop_map(|(node, directory, opening, weight, host)| {
+    let opens = (0u64..6, 0u128..4, 0u128..6, 0u32..3, 0u64..7).prop_map(|(node, directory, boot_id, weight, host)| {
         let (addresses, weight) = (addresses(host), weight * 100);
         Entry::Open {
             node: NodeId(node),
             directory,
-            opening,
+            boot_id,
             addresses,
             zone: String::new(),
             weight,
-            openings: Openings::default(),
+            boot_ids: BootIds::default(),
         }
     });
-    let honest = (1u64..6, 1u128..6).prop_map(|(node, opening)| open(node, opening));
+    let honest = (1u64..6, 1u128..6).prop_map(|(node, boot_id)| open(node, boot_id));
     let names = prop_oneof![Just("a"), Just("b"), Just("default"), Just("NO")];
     let keyspaces = (names, 0u8..5, 0u8..5, 0u8..5);
     let entry = prop_oneof![
@@ -371,14 +371,14 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
         1 => keyspaces.prop_map(|(name, ..)| Entry::DropKeyspace { keyspace: name.into(), seen: None }),
         1 => (1u64..6, 0u64..20).prop_map(|(node, at)| Entry::DropsApplied { node: NodeId(node), epoch: Epoch(at) }),
         1 => Just(Entry::Advance),
-        4 => wishes().prop_map(|wish| Entry::Change { wish, seen: None }),
+        4 => requests().prop_map(|request| Entry::Change { request, seen: None }),
         2 => (0u64..3, 1u64..6, 0u16..16).prop_map(|(change, node, p)| {
             Entry::Hold { change, node: NodeId(node), partitions: (p..16).map(PartitionId).collect() }
         }),
         2 => (0u64..3, 1u64..6).prop_map(|(change, node)| Entry::Seen { change, node: NodeId(node) }),
         1 => (1u64..6).prop_map(|node| Entry::Left { node: NodeId(node) }),
-        1 => (0u32..3, 1u128..6).prop_map(|(level, opening)| {
-            Entry::Level { level, members: (1..4).map(|node| (NodeId(node), opening)).collect() }
+        1 => (0u32..3, 1u128..6).prop_map(|(level, boot_id)| {
+            Entry::Level { level, members: (1..4).map(|node| (NodeId(node), boot_id)).collect() }
         }),
         6 => plugins::entries(),
     ];
@@ -395,8 +395,8 @@ fn check_invariants(state: &State) {
     addresses.retain(|address| !address.is_empty());
     addresses.sort_unstable();
     assert!(addresses.windows(2).all(|pair| pair[0] != pair[1]), "two members share an address");
-    assert!(state.members.values().all(|m| m.incarnation.0 > 0 && m.directory != 0 && m.opening != 0));
-    assert!(state.members.iter().all(|(id, m)| !state.superseded.get(id).is_some_and(|s| s.contains(&m.opening))));
+    assert!(state.members.values().all(|m| m.incarnation.0 > 0 && m.directory != 0 && m.boot_id != 0));
+    assert!(state.members.iter().all(|(id, m)| !state.superseded.get(id).is_some_and(|s| s.contains(&m.boot_id))));
     assert!(state.keyspaces.keys().all(|id| id.0 < state.keyspace_next));
     for (name, held) in &state.held_names {
         assert!(state.keyspace(name).is_none() && !held.waits.is_empty());
@@ -411,9 +411,9 @@ fn check_invariants(state: &State) {
                 assert!(state.keyspaces.values().all(|keyspace| keyspace.check(ring.width()).is_ok()));
             }
             let copies = state.change.as_ref().is_some_and(|change| !change.copies.is_empty());
-            let may = |standing| standing == Standing::Up || copies && standing == Standing::Leaving;
+            let may = |member_state| member_state == MemberState::Up || copies && member_state == MemberState::Leaving;
             let gainers = state.change.iter().filter(|c| c.closing.is_none()).flat_map(|change| change.waits.values());
-            assert!(gainers.flatten().all(|node| may(state.members[node].standing)), "a move that can't end");
+            assert!(gainers.flatten().all(|node| may(state.members[node].state)), "a move that can't end");
             let mut names: Vec<&str> = state.keyspaces.values().map(|keyspace| keyspace.name.as_str()).collect();
             names.sort_unstable();
             assert!(names.windows(2).all(|pair| pair[0] != pair[1]) && names.contains(&DEFAULT_KEYSPACE));

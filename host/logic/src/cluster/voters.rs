@@ -3,7 +3,7 @@
 //! The selection is a pure function of the state and of which members respond, so every leader aims for the same
 //! voters.
 
-use super::{Member, Standing, State};
+use super::{Member, MemberState, State};
 use crate::model::id::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -50,10 +50,10 @@ impl State {
         if self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return voting.clone();
         }
-        let may = |member: &Member| match member.standing {
-            Standing::Up => true,
-            Standing::Joining => self.ring.is_none(),
-            Standing::Leaving | Standing::Dead => false,
+        let may = |member: &Member| match member.state {
+            MemberState::Up => true,
+            MemberState::Joining => self.ring.is_none(),
+            MemberState::Leaving | MemberState::Dead => false,
         };
         let fit = |(node, member): &(&NodeId, &Member)| may(member) && (voting.contains(node) || ready(**node));
         let mut left: BTreeMap<NodeId, &str> =

@@ -7,14 +7,14 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug)]
 pub struct BatchOp {
     replies: Vec<Option<Reply>>,
-    open: usize,
+    pending: usize,
 }
 
 impl BatchOp {
     /// A batch of `items` writes.
     #[must_use]
     pub fn new(items: usize) -> Self {
-        Self { replies: alloc::vec![None; items], open: items }
+        Self { replies: alloc::vec![None; items], pending: items }
     }
 
     /// Records the reply of one item. Returns the reply of the whole batch once all items have replied.
@@ -22,9 +22,9 @@ impl BatchOp {
         let slot = self.replies.get_mut(item as usize)?;
         if slot.is_none() {
             *slot = Some(reply);
-            self.open -= 1;
+            self.pending -= 1;
         }
-        if self.open > 0 {
+        if self.pending > 0 {
             return None;
         }
         let replies = core::mem::take(&mut self.replies).into_iter().flatten().collect();

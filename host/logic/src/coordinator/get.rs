@@ -27,7 +27,7 @@ const ABSENT: u64 = 0;
 
 /// An owner's response to the read so far.
 #[derive(Clone, Debug)]
-enum Heard {
+enum Response {
     Nothing,
     Digest(u64),
     Record(u64, Record),
@@ -37,23 +37,23 @@ enum Heard {
 #[derive(Clone, Debug)]
 struct Owner {
     node: NodeId,
-    heard: Heard,
+    response: Response,
     /// The latest request to this owner. `None`: the owner was not queried.
     asked: Option<Want>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
     /// The digest of the merged record for which this owner was last sent a read repair.
-    mended: Option<u64>,
+    repaired: Option<u64>,
 }
 
 impl Owner {
     /// The digest of the owner's record, if the owner has reported it. Returns `None` while the full record is
     /// expected, because the record allows a more precise repair.
-    fn told(&self) -> Option<u64> {
-        match self.heard {
-            Heard::Record(digest, _) => Some(digest),
-            Heard::Digest(digest) => (self.lost || !self.owes(Want::Record)).then_some(digest),
-            Heard::Nothing | Heard::Refused => None,
+    fn reported_digest(&self) -> Option<u64> {
+        match self.response {
+            Response::Record(digest, _) => Some(digest),
+            Response::Digest(digest) => (self.lost || !self.is_pending(Want::Record)).then_some(digest),
+            Response::Nothing | Response::Refused => None,
         }
     }
 
@@ -63,28 +63,28 @@ impl Owner {
     /// Each version is sent in its own message, and messages can be lost. If each message carried the superseded dots,
     /// the owner could delete the predecessors of a version that never arrives. So the dots are sent only when at most
     /// one version is missing, possibly by a later read.
-    fn lacks(&self, merged: &Record) -> (Vec<Version>, Context) {
+    fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
-        let is_missing = |v: &&Version| !matches!(&self.heard, Heard::Record(_, record) if record.holds(v));
+        let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
         let missing: Vec<Version> = all.iter().filter(is_missing).cloned().collect();
-        let past = if missing.len() > 1 { Context::default() } else { merged.past().clone() };
-        (if missing.is_empty() { all.to_vec() } else { missing }, past)
+        let superseded = if missing.len() > 1 { Context::default() } else { merged.superseded().clone() };
+        (if missing.is_empty() { all.to_vec() } else { missing }, superseded)
     }
 
     /// The digest of the full record that this owner returned, if any.
-    fn held(&self) -> Option<u64> {
-        match self.heard {
-            Heard::Record(digest, _) => Some(digest),
-            Heard::Nothing | Heard::Digest(_) | Heard::Refused => None,
+    fn record_digest(&self) -> Option<u64> {
+        match self.response {
+            Response::Record(digest, _) => Some(digest),
+            Response::Nothing | Response::Digest(_) | Response::Refused => None,
         }
     }
 
     /// Whether the coordinator still waits for this owner's answer to a request for `want`.
-    fn owes(&self, want: Want) -> bool {
-        let open = match self.heard {
-            Heard::Nothing => true,
-            Heard::Digest(_) => want == Want::Record,
-            Heard::Record(..) | Heard::Refused => false,
+    fn is_pending(&self, want: Want) -> bool {
+        let open = match self.response {
+            Response::Nothing => true,
+            Response::Digest(_) => want == Want::Record,
+            Response::Record(..) | Response::Refused => false,
         };
         open && self.asked == Some(want)
     }
@@ -100,9 +100,9 @@ pub struct ReadOp {
     refusals: BTreeSet<Refused>,
     spread: Spread,
     began: (MonoUs, Epoch),
-    tells_deletes: bool,
+    includes_deletes: bool,
     quorum: Option<u8>,
-    floor: Hlc,
+    timestamp_min: Hlc,
 }
 
 /// A read repair: the versions that one owner lacks.
@@ -114,7 +114,7 @@ pub struct Repair {
     /// The versions that the owner must merge unchanged. They are existing writes, so they keep their timestamps.
     pub versions: Vec<Version>,
     /// The dots that `versions` supersede.
-    pub past: Context,
+    pub superseded: Context,
 }
 
 /// What the coordinator must do after an owner has answered a read.
@@ -138,7 +138,8 @@ impl ReadOp {
             i if i < usize::from(needed) => Some(Want::Digest),
             _ => None,
         };
-        let owner = |(i, node)| Owner { node, heard: Heard::Nothing, asked: want(i), lost: false, mended: None };
+        let owner =
+            |(i, node)| Owner { node, response: Response::Nothing, asked: want(i), lost: false, repaired: None };
         let owners = owners.into_iter().enumerate().map(owner).collect();
         let (refusals, spread) = (BTreeSet::new(), Spread::default());
         let began = (0, Epoch(0));
@@ -150,9 +151,9 @@ impl ReadOp {
             refusals,
             spread,
             began,
-            tells_deletes: false,
+            includes_deletes: false,
             quorum: None,
-            floor: Hlc::ZERO,
+            timestamp_min: Hlc::ZERO,
         }
     }
 
@@ -162,7 +163,7 @@ impl ReadOp {
         let mut op = Self { spread, ..self };
         if spread.zones_min > 1 {
             // Request digests from more owners until enough zones are covered, preferring owners in new zones.
-            while let Some(i) = op.lacking() {
+            while let Some(i) = op.next_owner() {
                 op.owners[i].asked = Some(Want::Digest);
             }
         }
@@ -177,39 +178,39 @@ impl ReadOp {
 
     /// Sets whether the answer includes tombstones.
     #[must_use]
-    pub fn telling_deletes(self, tells: bool) -> Self {
-        Self { tells_deletes: tells, ..self }
+    pub fn with_deletes(self, include: bool) -> Self {
+        Self { includes_deletes: include, ..self }
     }
 
     /// Whether the answer includes tombstones.
     #[must_use]
-    pub fn tells_deletes(&self) -> bool {
-        self.tells_deletes
+    pub fn includes_deletes(&self) -> bool {
+        self.includes_deletes
     }
 
     /// Records the client's override of the read quorum R, if any.
     #[must_use]
-    pub fn asked(self, quorum: Option<u8>) -> Self {
+    pub fn with_quorum(self, quorum: Option<u8>) -> Self {
         Self { quorum, ..self }
     }
 
     /// Makes the read wait for a version with at least this timestamp, for the guarantees of
     /// [`crate::protocol::session`].
     #[must_use]
-    pub fn at_least(self, floor: Hlc) -> Self {
-        Self { floor, ..self }
+    pub fn at_least(self, timestamp_min: Hlc) -> Self {
+        Self { timestamp_min, ..self }
     }
 
     /// The timestamp that the answer must reach.
     #[must_use]
-    pub const fn floor(&self) -> Hlc {
-        self.floor
+    pub const fn timestamp_min(&self) -> Hlc {
+        self.timestamp_min
     }
 
     /// Whether a quorum has answered, but only with versions older than [`Self::timestamp_min`].
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.latest() < self.floor && self.tally().verdict() == Verdict::Won
+        self.latest() < self.timestamp_min && self.tally().verdict() == Verdict::Won
     }
 
     fn latest(&self) -> Hlc {
@@ -218,7 +219,7 @@ impl ReadOp {
 
     /// The client's override of R, if any, and the required number of distinct zones.
     #[must_use]
-    pub fn wants(&self) -> (Option<u8>, u8) {
+    pub fn requirements(&self) -> (Option<u8>, u8) {
         (self.quorum, self.spread.zones_min)
     }
 
@@ -235,46 +236,46 @@ impl ReadOp {
     }
 
     /// The next owner to query, if the queried owners that can still answer are too few or span too few zones.
-    fn lacking(&self) -> Option<usize> {
-        let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.heard, Heard::Refused);
-        let seats = self.owners.iter().enumerate().fold(0, |seats, (i, o)| seats | u16::from(in_play(o)) << i);
-        if self.tally().suffices(seats, &self.spread) {
+    fn next_owner(&self) -> Option<usize> {
+        let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.response, Response::Refused);
+        let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
+        if self.tally().suffices(slots, &self.spread) {
             return None;
         }
         let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-        self.spread.next_to_ask(seats, fresh)
+        self.spread.next_to_ask(slots, fresh)
     }
 
     /// The requests that have not been answered, with their owners.
     pub fn unanswered(&self) -> impl Iterator<Item = (NodeId, Want)> + '_ {
-        self.owners.iter().filter_map(|o| o.asked.filter(|want| o.owes(*want)).map(|want| (o.node, want)))
+        self.owners.iter().filter_map(|o| o.asked.filter(|want| o.is_pending(*want)).map(|want| (o.node, want)))
     }
 
     /// Handles an owner's answer, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> Next {
-        if self.hear(node, outcome) { self.next(resolve, wall_ms) } else { Next::Wait }
+        if self.record_answer(node, outcome) { self.next(resolve, wall_ms) } else { Next::Wait }
     }
 
     /// Records an answer that arrives after the reply to the client. [`Self::repairs`] then returns any new read
     /// repairs.
-    pub fn late(&mut self, node: NodeId, outcome: ReadOutcome) {
-        self.hear(node, outcome);
+    pub fn answered_late(&mut self, node: NodeId, outcome: ReadOutcome) {
+        self.record_answer(node, outcome);
     }
 
     /// Stores an owner's answer. Returns false if `node` is not an owner.
-    fn hear(&mut self, node: NodeId, outcome: ReadOutcome) -> bool {
+    fn record_answer(&mut self, node: NodeId, outcome: ReadOutcome) -> bool {
         let Some(owner) = self.owners.iter_mut().find(|o| o.node == node) else { return false };
         owner.lost = false;
         match outcome {
-            ReadOutcome::Record(record) => owner.heard = Heard::Record(record.digest(), record),
-            ReadOutcome::Digest(digest) if matches!(owner.heard, Heard::Nothing | Heard::Refused) => {
-                owner.heard = Heard::Digest(digest);
+            ReadOutcome::Record(record) => owner.response = Response::Record(record.digest(), record),
+            ReadOutcome::Digest(digest) if matches!(owner.response, Response::Nothing | Response::Refused) => {
+                owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
             // This only happens after the reply. Before the reply, the node restarts the read in the owner's epoch.
-            ReadOutcome::StaleEpoch { .. } => owner.heard = Heard::Refused,
+            ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
-                owner.heard = Heard::Refused;
+                owner.response = Response::Refused;
                 self.refusals.insert(refused);
             }
         }
@@ -283,7 +284,7 @@ impl ReadOp {
 
     /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
     pub fn lost(&mut self, node: NodeId) -> Next {
-        match self.owners.iter_mut().find(|o| o.node == node && o.asked.is_some_and(|want| o.owes(want))) {
+        match self.owners.iter_mut().find(|o| o.node == node && o.asked.is_some_and(|want| o.is_pending(want))) {
             Some(owner) => {
                 owner.lost = true;
                 self.ask(false)
@@ -301,18 +302,18 @@ impl ReadOp {
     fn tally(&self) -> Tally {
         let mut tally = Tally::new(self.owners.len(), self.needed).spread(self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
-            match &owner.heard {
-                Heard::Record(..) => tally.ack(i),
-                Heard::Digest(digest) if self.holds(*digest) => tally.ack(i),
-                Heard::Refused => tally.refuse(i),
-                Heard::Nothing | Heard::Digest(_) => {}
+            match &owner.response {
+                Response::Record(..) => tally.ack(i),
+                Response::Digest(digest) if self.holds(*digest) => tally.ack(i),
+                Response::Refused => tally.refuse(i),
+                Response::Nothing | Response::Digest(_) => {}
             }
         }
         tally
     }
 
     fn holds(&self, digest: u64) -> bool {
-        self.owners.iter().any(|o| o.held() == Some(digest))
+        self.owners.iter().any(|o| o.record_digest() == Some(digest))
     }
 
     fn next(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Next {
@@ -327,18 +328,21 @@ impl ReadOp {
 
     /// Returns the further requests that the answers so far make necessary. With `all_owners`, also queries the owners
     /// that the quorum does not need yet.
-    fn ask(&mut self, everybody: bool) -> Next {
+    fn ask(&mut self, all_owners: bool) -> Next {
         let mut asks = Vec::new();
         let mut put = |owner: &mut Owner, want| {
             owner.asked = Some(want);
             asks.push((owner.node, want));
         };
-        let held: Vec<u64> = self.owners.iter().filter_map(Owner::held).collect();
+        let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
             // At least one request for a full record must be in flight. A hedge adds another, because a fast digest may
             // have come from an owner's cache.
-            if everybody || !self.owners.iter().any(|o| o.owes(Want::Record) && !o.lost) {
-                let known = self.owners.iter().position(|o| matches!(o.heard, Heard::Digest(_)) && o.told().is_some());
+            if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
+                let known = self
+                    .owners
+                    .iter()
+                    .position(|o| matches!(o.response, Response::Digest(_)) && o.reported_digest().is_some());
                 let fresh = || self.owners.iter().position(|o| o.asked.is_none());
                 if let Some(i) = known.or_else(fresh) {
                     put(&mut self.owners[i], Want::Record);
@@ -346,17 +350,17 @@ impl ReadOp {
             }
         } else {
             // Request the record of each owner whose digest matches no returned record.
-            let odd = |o: &&mut Owner| matches!(o.heard, Heard::Digest(d) if !held.contains(&d));
+            let mismatched = |o: &&mut Owner| matches!(o.response, Response::Digest(d) if !held.contains(&d));
             self.owners
                 .iter_mut()
-                .filter(odd)
+                .filter(mismatched)
                 .filter(|o| o.asked != Some(Want::Record))
                 .for_each(|o| put(o, Want::Record));
         }
-        if everybody {
+        if all_owners {
             self.owners.iter_mut().filter(|o| o.asked.is_none()).for_each(|o| put(o, Want::Digest));
         }
-        while let Some(i) = self.lacking() {
+        while let Some(i) = self.next_owner() {
             let owner = &mut self.owners[i];
             owner.asked = Some(Want::Digest);
             asks.push((owner.node, Want::Digest));
@@ -365,26 +369,26 @@ impl ReadOp {
     }
 
     fn records(&self) -> impl Iterator<Item = &Record> {
-        self.owners.iter().filter_map(|o| match &o.heard {
-            Heard::Record(_, record) => Some(record),
-            Heard::Nothing | Heard::Digest(_) | Heard::Refused => None,
+        self.owners.iter().filter_map(|o| match &o.response {
+            Response::Record(_, record) => Some(record),
+            Response::Nothing | Response::Digest(_) | Response::Refused => None,
         })
     }
 
     fn answer(&self, resolve: &dyn Resolve, wall_ms: u64) -> Answer {
         let merged = replica::merge(resolve, self.policy, self.records().cloned());
         let context = self.policy.causal.then(|| merged.context());
-        let told = |v: &Version| if self.tells_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let versions = merged.into_versions().into_iter().filter(told).collect();
+        let visible = |v: &Version| if self.includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
+        let versions = merged.into_versions().into_iter().filter(visible).collect();
         Answer::Found { versions, context, latest: self.latest() }
     }
 
     /// Returns a read repair for each owner whose record differs from the merge of all returned records. An owner is
     /// repaired once per merged record. Tombstones and expired versions are repaired too, because only reads hide them.
     pub fn repairs(&mut self, resolve: &dyn Resolve) -> Vec<Repair> {
-        let mut told = self.owners.iter().filter_map(Owner::told);
-        let first = told.next();
-        if told.all(|digest| Some(digest) == first) {
+        let mut digests = self.owners.iter().filter_map(Owner::reported_digest);
+        let first = digests.next();
+        if digests.all(|digest| Some(digest) == first) {
             return Vec::new();
         }
         let merged = replica::merge(resolve, self.policy, self.records().cloned());
@@ -392,14 +396,16 @@ impl ReadOp {
             return Vec::new();
         }
         let digest = merged.digest();
-        let differs = |o: &&mut Owner| o.mended != Some(digest) && o.told().is_some_and(|told| told != digest);
-        let mend = |owner: &mut Owner| {
-            owner.mended = Some(digest);
-            let absent = owner.told() == Some(ABSENT);
-            let (versions, past) = owner.lacks(&merged);
-            Repair { owner: owner.node, absent, versions, past }
+        let differs = |o: &&mut Owner| {
+            o.repaired != Some(digest) && o.reported_digest().is_some_and(|reported| reported != digest)
         };
-        self.owners.iter_mut().filter(differs).map(mend).collect()
+        let repair = |owner: &mut Owner| {
+            owner.repaired = Some(digest);
+            let absent = owner.reported_digest() == Some(ABSENT);
+            let (versions, superseded) = owner.missing_versions(&merged);
+            Repair { owner: owner.node, absent, versions, superseded }
+        };
+        self.owners.iter_mut().filter(differs).map(repair).collect()
     }
 
     /// The size of the values that the read holds in memory.
@@ -414,10 +420,10 @@ impl ReadOp {
         if self.is_behind() {
             return OpError::BehindSession;
         }
-        let heard = |o: &&Owner| matches!(o.heard, Heard::Digest(_) | Heard::Record(..));
+        let responded = |o: &&Owner| matches!(o.response, Response::Digest(_) | Response::Record(..));
         OpError::Timeout {
             write: false,
-            acks: self.owners.iter().filter(heard).count() as u8,
+            acks: self.owners.iter().filter(responded).count() as u8,
             needed: self.needed,
             owners: self.owners.len() as u8,
             hints: 0,

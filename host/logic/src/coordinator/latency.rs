@@ -3,9 +3,9 @@
 /// Four buckets for each power of two, up to 2^33 microseconds.
 const BUCKETS: usize = 128;
 /// When the histogram has this many samples, all counts are halved.
-const FADES_AT: u32 = 2_048;
+const DECAY_AT: u32 = 2_048;
 /// The minimum number of samples for an estimate.
-const NOTES_MIN: u32 = 200;
+const SAMPLES_MIN: u32 = 200;
 /// The percentile is recomputed after this many samples.
 const REFRESH_EVERY: u32 = 32;
 
@@ -38,15 +38,15 @@ fn end(bucket: usize) -> u64 {
 
 impl Latencies {
     /// Records a latency in microseconds.
-    pub fn note(&mut self, us: u64) {
+    pub fn record(&mut self, us: u64) {
         self.counts[bucket(us)] += 1;
         self.total += 1;
         self.fresh += 1;
-        if self.total >= FADES_AT {
+        if self.total >= DECAY_AT {
             self.counts.iter_mut().for_each(|count| *count /= 2);
             self.total = self.counts.iter().map(|count| u32::from(*count)).sum();
         }
-        if self.fresh >= REFRESH_EVERY && self.total >= NOTES_MIN {
+        if self.fresh >= REFRESH_EVERY && self.total >= SAMPLES_MIN {
             self.fresh = 0;
             self.p99_us = Some(self.quantile());
         }
@@ -89,22 +89,22 @@ mod tests {
         fn the_estimate_is_at_most_a_quarter_too_high(mut times in prop::collection::vec(4u64..1 << 30, 256..1_024)) {
             let mut latencies = Latencies::default();
             times.truncate(times.len() / 32 * 32);
-            times.iter().for_each(|us| latencies.note(*us));
+            times.iter().for_each(|us| latencies.record(*us));
             times.sort_unstable();
             let exact = times[times.len() - times.len().div_ceil(100)];
-            let said = latencies.p99_us().unwrap();
-            prop_assert!(exact < said && said <= exact + exact / 4 + 1, "{exact} {said}");
+            let estimate = latencies.p99_us().unwrap();
+            prop_assert!(exact < estimate && estimate <= exact + exact / 4 + 1, "{exact} {estimate}");
         }
     }
 
     #[test]
     fn the_estimate_needs_enough_samples_and_old_samples_decay() {
         let mut latencies = Latencies::default();
-        (1..NOTES_MIN).for_each(|_| latencies.note(900));
+        (1..SAMPLES_MIN).for_each(|_| latencies.record(900));
         assert_eq!(latencies.p99_us(), None);
-        (0..10_000).for_each(|_| latencies.note(9_000));
+        (0..10_000).for_each(|_| latencies.record(9_000));
         assert!(latencies.p99_us().unwrap() > 9_000);
-        (0..40_000).for_each(|_| latencies.note(900));
+        (0..40_000).for_each(|_| latencies.record(900));
         assert!(latencies.p99_us().unwrap() < 1_200, "{latencies:?}");
     }
 }

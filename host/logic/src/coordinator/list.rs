@@ -16,7 +16,7 @@ use crate::port::{Policy, Resolve, Role};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{PageOutcome, Refused};
-use crate::protocol::page::{Listed, Listing, Page, PageAsk, Show, Span, behind_partition_key};
+use crate::protocol::page::{Listed, Listing, Page, PageAsk, Show, Span, after_partition_key};
 use crate::replica;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -25,11 +25,11 @@ use bytes::Bytes;
 /// Maximum number of intervals read for one page. A page may be short if many keys are deleted or expired.
 const ROUNDS_MAX: u32 = 16;
 /// Maximum number of records in an interval if the keyspace's plugin must be called for each record.
-const ASKED_MAX: u32 = 100;
+const PLUGIN_RECORDS_MAX: u32 = 100;
 
 /// An owner's response to the page request so far.
 #[derive(Clone, Debug)]
-enum Heard {
+enum Response {
     Nothing,
     Page(Page),
     Refused,
@@ -38,7 +38,7 @@ enum Heard {
 #[derive(Clone, Debug)]
 struct Owner {
     node: NodeId,
-    heard: Heard,
+    response: Response,
     /// `None`: not queried. `Some(true)`: queried for a full page, before the interval was known. `Some(false)`:
     /// queried for differences.
     asked: Option<bool>,
@@ -79,7 +79,7 @@ pub struct ListOp {
     read_bytes: u64,
     rounds: u32,
     /// The keys and the end of the interval, held while the keyspace's plugin processes the keys.
-    asked: Option<(Vec<Found>, Option<Bytes>)>,
+    suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
 /// A key that is a candidate for the page.
@@ -118,7 +118,8 @@ impl ListOp {
     /// Creates a page read with the quorum `needed`. `owners` must be sorted by expected latency.
     #[must_use]
     pub fn new(listing: Listing, owners: Vec<NodeId>, (needed, spread): (u8, Spread), policy: Policy) -> Self {
-        let owner = |(i, node)| Owner { node, heard: Heard::Nothing, asked: (i == 0).then_some(true), lost: false };
+        let owner =
+            |(i, node)| Owner { node, response: Response::Nothing, asked: (i == 0).then_some(true), lost: false };
         Self {
             listing,
             watched: None,
@@ -137,7 +138,7 @@ impl ListOp {
             bytes: 0,
             read_bytes: 0,
             rounds: 0,
-            asked: None,
+            suspended: None,
         }
     }
 
@@ -149,7 +150,7 @@ impl ListOp {
 
     /// Records the client's override of the read quorum R, if any.
     #[must_use]
-    pub fn asked_for(self, quorum: Option<u8>) -> Self {
+    pub fn with_quorum(self, quorum: Option<u8>) -> Self {
         Self { quorum, ..self }
     }
 
@@ -163,7 +164,7 @@ impl ListOp {
     #[must_use]
     pub fn without(mut self, unable: &[NodeId]) -> Self {
         for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
-            (owner.heard, owner.asked) = (Heard::Refused, Some(false));
+            (owner.response, owner.asked) = (Response::Refused, Some(false));
         }
         self
     }
@@ -201,7 +202,7 @@ impl ListOp {
 
     /// The client's override of R, if any, and the required number of distinct zones.
     #[must_use]
-    pub const fn wants(&self) -> (Option<u8>, u8) {
+    pub const fn requirements(&self) -> (Option<u8>, u8) {
         (self.quorum, self.spread.zones_min)
     }
 
@@ -220,19 +221,19 @@ impl ListOp {
     /// The requests that have not been answered, with their owners.
     #[must_use]
     pub fn unanswered(&self) -> Vec<(NodeId, PageAsk)> {
-        let owes = |owner: &&Owner| owner.asked.is_some() && matches!(owner.heard, Heard::Nothing);
-        self.owners.iter().filter(owes).map(|owner| (owner.node, self.ask_of(owner))).collect()
+        let is_pending = |owner: &&Owner| owner.asked.is_some() && matches!(owner.response, Response::Nothing);
+        self.owners.iter().filter(is_pending).map(|owner| (owner.node, self.request_for(owner))).collect()
     }
 
     fn lead_page(&self) -> Option<&Page> {
-        self.lead.and_then(|lead| match &self.owners[lead].heard {
-            Heard::Page(page) => Some(page),
-            Heard::Nothing | Heard::Refused => None,
+        self.lead.and_then(|lead| match &self.owners[lead].response {
+            Response::Page(page) => Some(page),
+            Response::Nothing | Response::Refused => None,
         })
     }
 
     /// Builds the request for an owner: for a full page, or for its differences from the lead's page.
-    fn ask_of(&self, owner: &Owner) -> PageAsk {
+    fn request_for(&self, owner: &Owner) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
         let lead = self.lead_page().filter(|_| owner.asked != Some(true));
         let span = match lead.and_then(|page| page.stop.as_ref()) {
@@ -242,7 +243,7 @@ impl ListOp {
         let wanted = if *show == Show::Count { u32::MAX } else { limit.saturating_sub(self.found.len() as u32) };
         // Each round reads four times as many records, to get past long runs of deleted keys.
         let wanted = wanted.max(1).saturating_mul(1 << (2 * self.rounds).min(16));
-        let most = if self.policy.role.sees_values() || self.policy.typed() { ASKED_MAX } else { u32::MAX };
+        let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
             // The lead may lack many records, so the other owners may return up to the full limit.
@@ -263,17 +264,17 @@ impl ListOp {
             PageOutcome::StaleEpoch { .. } => return Next::Wait,
             PageOutcome::Refused(refused) => {
                 self.refusals.insert(refused);
-                if matches!(self.owners[at].heard, Heard::Nothing) {
-                    self.owners[at].heard = Heard::Refused;
+                if matches!(self.owners[at].response, Response::Nothing) {
+                    self.owners[at].response = Response::Refused;
                 }
             }
-            PageOutcome::Page(_) if !matches!(self.owners[at].heard, Heard::Nothing | Heard::Refused) => {}
+            PageOutcome::Page(_) if !matches!(self.owners[at].response, Response::Nothing | Response::Refused) => {}
             PageOutcome::Page(page) => {
                 let page = match self.lead_page() {
-                    Some(lead) if self.owners[at].asked == Some(true) => compared(lead, page),
+                    Some(lead) if self.owners[at].asked == Some(true) => diff_against(lead, page),
                     _ => page,
                 };
-                self.owners[at].heard = Heard::Page(page);
+                self.owners[at].response = Response::Page(page);
                 self.lead = self.lead.or(Some(at));
             }
         }
@@ -282,8 +283,9 @@ impl ListOp {
 
     /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
     pub fn lost(&mut self, node: NodeId) -> Next {
-        let owes = |o: &&mut Owner| o.node == node && o.asked.is_some() && matches!(o.heard, Heard::Nothing);
-        match self.owners.iter_mut().find(owes) {
+        let is_pending =
+            |o: &&mut Owner| o.node == node && o.asked.is_some() && matches!(o.response, Response::Nothing);
+        match self.owners.iter_mut().find(is_pending) {
             Some(owner) => {
                 owner.lost = true;
                 self.ask(false)
@@ -300,10 +302,10 @@ impl ListOp {
     fn tally(&self) -> Tally {
         let mut tally = Tally::new(self.owners.len(), self.needed).spread(self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
-            match owner.heard {
-                Heard::Page(_) => tally.ack(i),
-                Heard::Refused => tally.refuse(i),
-                Heard::Nothing => {}
+            match owner.response {
+                Response::Page(_) => tally.ack(i),
+                Response::Refused => tally.refuse(i),
+                Response::Nothing => {}
             }
         }
         tally
@@ -311,7 +313,7 @@ impl ListOp {
 
     fn next(&mut self) -> Next {
         let tally = self.tally();
-        let followed_refused = self.watched.is_some() && matches!(self.owners[0].heard, Heard::Refused);
+        let followed_refused = self.watched.is_some() && matches!(self.owners[0].response, Response::Refused);
         let verdict = if followed_refused { Verdict::Lost } else { tally.verdict() };
         match verdict {
             Verdict::Won => Next::Read,
@@ -325,16 +327,16 @@ impl ListOp {
         let mut asks = Vec::new();
         let mut more = one_more;
         loop {
-            let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.heard, Heard::Refused);
-            let seats = self.owners.iter().enumerate().fold(0, |seats, (i, o)| seats | u16::from(in_play(o)) << i);
-            let enough = if self.lead.is_some() { self.tally().suffices(seats, &self.spread) } else { seats != 0 };
+            let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.response, Response::Refused);
+            let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
+            let enough = if self.lead.is_some() { self.tally().suffices(slots, &self.spread) } else { slots != 0 };
             if enough && !core::mem::take(&mut more) {
                 break;
             }
             let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-            let Some(at) = self.spread.next_to_ask(seats, fresh) else { break };
+            let Some(at) = self.spread.next_to_ask(slots, fresh) else { break };
             self.owners[at].asked = Some(self.lead.is_none());
-            asks.push((self.owners[at].node, self.ask_of(&self.owners[at])));
+            asks.push((self.owners[at].node, self.request_for(&self.owners[at])));
         }
         if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
     }
@@ -343,9 +345,9 @@ impl ListOp {
     #[must_use]
     pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
-        let pages = self.owners.iter().filter_map(|owner| match &owner.heard {
-            Heard::Page(page) => Some((owner.node, page)),
-            Heard::Nothing | Heard::Refused => None,
+        let pages = self.owners.iter().filter_map(|owner| match &owner.response {
+            Response::Page(page) => Some((owner.node, page)),
+            Response::Nothing | Response::Refused => None,
         });
         let pages: Vec<(NodeId, &Page)> = pages.collect();
         let span = &self.listing.span;
@@ -360,7 +362,7 @@ impl ListOp {
         let mut add = |engine_key: &Bytes, record: &Record| {
             interval.found.extend(self.show(resolve, engine_key, record, wall_ms));
         };
-        let lead = lead.rows.iter().filter(|row| read.holds(&row.engine_key));
+        let lead = lead.rows.iter().filter(|row| read.contains(&row.engine_key));
         if merged.is_empty() {
             lead.for_each(|row| add(&row.engine_key, &row.record));
             return interval;
@@ -382,22 +384,22 @@ impl ListOp {
         {
             return None;
         }
-        let settled;
+        let resolved;
         let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
-            settled = replica::merge(resolve, self.policy, [record.clone()]);
-            &settled
+            resolved = replica::merge(resolve, self.policy, [record.clone()]);
+            &resolved
         } else {
             record
         };
         // A resolver that merges values also decides between tombstones and values, so it needs the tombstones.
-        let tells_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
-        let told = |v: &&Version| if tells_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let mut versions: Vec<Version> = record.versions().iter().filter(told).cloned().collect();
+        let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
+        let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
+        let mut versions: Vec<Version> = record.versions().iter().filter(visible).cloned().collect();
         if versions.iter().all(Version::is_tombstone) {
             if !self.shows_deletes() {
                 return None;
             }
-            let latest = record.versions().iter().max_by_key(|version| version.stamp());
+            let latest = record.versions().iter().max_by_key(|version| version.timestamp());
             versions = latest.map(|latest| Version { value: None, ..latest.clone() }).into_iter().collect();
         }
         let key = Key::from_engine_key(engine_key)?;
@@ -407,19 +409,19 @@ impl ListOp {
     }
 
     /// Holds the keys of an interval while the keyspace's plugin processes them.
-    pub fn keep(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
-        self.asked = Some((found, stop));
+    pub fn suspend(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
+        self.suspended = Some((found, stop));
     }
 
     /// Returns the keys and the boundary that [`Self::suspend`] stored.
-    pub fn kept(&mut self) -> Option<(Vec<Found>, Option<Bytes>)> {
-        self.asked.take()
+    pub fn resume(&mut self) -> Option<(Vec<Found>, Option<Bytes>)> {
+        self.suspended.take()
     }
 
     /// Whether the read waits only for the keyspace's plugin.
     #[must_use]
-    pub const fn thinks(&self) -> bool {
-        self.asked.is_some()
+    pub const fn awaits_plugin(&self) -> bool {
+        self.suspended.is_some()
     }
 
     /// Adds the keys of an interval to the page, up to the page's limits. Returns the answer if the page is complete.
@@ -433,7 +435,7 @@ impl ListOp {
                 if last.as_ref().is_some_and(|last| engine_key < *last) {
                     continue;
                 }
-                last = behind_partition_key(&engine_key);
+                last = after_partition_key(&engine_key);
             }
             listed.value_bytes = listed.versions.iter().map(|version| version.value_bytes() as u64).sum();
             if self.listing.show != Show::Values {
@@ -478,8 +480,9 @@ impl ListOp {
     /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        let pages = self.owners.iter().map(|owner| if let Heard::Page(page) = &owner.heard { page.bytes() } else { 0 });
-        let asked = self.asked.iter().flat_map(|(found, _)| found).flat_map(|found| &found.listed.versions);
+        let pages =
+            self.owners.iter().map(|owner| if let Response::Page(page) = &owner.response { page.bytes() } else { 0 });
+        let asked = self.suspended.iter().flat_map(|(found, _)| found).flat_map(|found| &found.listed.versions);
         self.bytes + pages.sum::<usize>() + asked.map(Version::value_bytes).sum::<usize>()
     }
 
@@ -492,7 +495,7 @@ impl ListOp {
 }
 
 /// Converts a full page into its differences from `lead`, as if the owner had been queried for differences.
-fn compared(lead: &Page, page: Page) -> Page {
+fn diff_against(lead: &Page, page: Page) -> Page {
     let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
     let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();
     let missing = (0..).zip(&lead.rows).filter(|(_, row)| !theirs.contains(&row.print)).map(|(i, _)| i).collect();
@@ -509,7 +512,7 @@ fn differing<'a>(
     let others = || pages.iter().filter(|(_, page)| !core::ptr::eq(*page, lead));
     let missing = others().flat_map(|(_, page)| &page.missing).filter_map(|at| lead.rows.get(*at as usize));
     let keys = others().flat_map(|(_, page)| &page.rows).chain(missing).map(|row| &row.engine_key);
-    let keys: BTreeSet<&Bytes> = keys.filter(|engine_key| read.holds(engine_key)).collect();
+    let keys: BTreeSet<&Bytes> = keys.filter(|engine_key| read.contains(engine_key)).collect();
     if keys.is_empty() {
         return BTreeMap::new();
     }

@@ -12,9 +12,9 @@
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
 
-use crate::cluster::{TableDigest, Tables};
+use crate::cluster::{Owners, RingDigest};
 use crate::coordinator::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
-use crate::coordinator::retry::Name;
+use crate::coordinator::retry::WriteIdentity;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId};
@@ -23,7 +23,7 @@ use crate::model::version::{Version, value_digest};
 use crate::port::{Durability, Policy, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
-use crate::protocol::job::{Apply, Deed};
+use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::SIBLINGS_MAX;
 use alloc::collections::BTreeSet;
@@ -36,11 +36,11 @@ const MERGES_MAX: u8 = 8;
 
 /// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
 #[derive(Clone, Debug)]
-struct StandIn {
+struct Fallback {
     node: NodeId,
     zone: u8,
     /// The index of the owner that this node substitutes for. `None`: the coordinator has not used this node.
-    seat: Option<usize>,
+    slot: Option<usize>,
     /// Whether the node stored the hint. `None`: it has not answered.
     answer: Option<bool>,
 }
@@ -50,11 +50,11 @@ struct StandIn {
 /// Each two-element array has one entry for the old owners and one for the new owners. Without a move, only the first
 /// entry applies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Seats {
+pub struct ReplicaSet {
     /// All owners, the old owners first.
     pub owners: Vec<NodeId>,
     /// The old and the new owners, as bit sets of indices into `owners`. Both are zero if the partition does not move.
-    pub tables: [u16; 2],
+    pub owner_sets: [u16; 2],
     /// The write quorum W: the number of acknowledgements needed from each owner set.
     pub needed: [u8; 2],
     /// How many owners of each set must store the write before its timestamp is final. See [`WriteOp::is_ordered`].
@@ -62,25 +62,25 @@ pub struct Seats {
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
     /// The available fallback nodes with their zones, in order of preference. Empty unless the quorum is sloppy.
-    pub stand_ins: Vec<(NodeId, u8)>,
+    pub fallbacks: Vec<(NodeId, u8)>,
 }
 
-impl Seats {
+impl ReplicaSet {
     /// Builds the replica set for a partition's owners. `quorum` overrides the keyspace's W, and is capped at the size
     /// of each owner set.
     #[must_use]
-    pub fn of(tables: Tables<'_>, quorum: Option<u8>) -> Self {
-        let owners = tables.all();
-        let most = [tables.old, tables.next.unwrap_or(tables.old)].map(|table| table.len().max(1) as u8);
-        let needed = [0, 1].map(|i| quorum.unwrap_or(tables.w[i]).min(most[i]));
+    pub fn of(placement: Owners<'_>, quorum: Option<u8>) -> Self {
+        let owners = placement.all();
+        let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
+        let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
         // The ordering quorum is a majority that also overlaps every write quorum. So if an acknowledged write has a
         // later timestamp, at least one of these owners reports it.
-        let ordering = [0, 1].map(|i| (most[i] / 2 + 1).max((most[i] + 1).saturating_sub(tables.w[i])));
+        let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
         };
-        let tables = tables.next.map_or([0; 2], |next| [bits(tables.old), bits(next)]);
-        Self { owners, tables, needed, ordering, ..Self::default() }
+        let owner_sets = placement.next.map_or([0; 2], |next| [bits(placement.old), bits(next)]);
+        Self { owners, owner_sets, needed, ordering, ..Self::default() }
     }
 }
 
@@ -111,7 +111,7 @@ pub struct WriteOp {
     /// coordinator has stored the version locally. No other node gets the version before then.
     pub version: Version,
     /// The dots of the versions that this write replaces.
-    pub past: Context,
+    pub superseded: Context,
     /// A data type operation that the coordinator's store has yet to apply. Until then, `version` has no value.
     pub apply: Option<Apply>,
     /// Deduplicates retries of a data type operation: its receipt id, and the claim timestamp of this attempt (zero for
@@ -128,26 +128,26 @@ pub struct WriteOp {
     /// The client's override of the keyspace's write quorum W.
     pub quorum: Option<u8>,
     /// The digest of the coordinator's ring in the version's epoch. Owners compare it with their own.
-    pub table: TableDigest,
+    pub ring_digest: RingDigest,
     stage: Stage,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
-    tables: [u16; 2],
+    owner_sets: [u16; 2],
     tally: Tally,
     /// How many owners of each set must store the write before its timestamp is final.
     ordering: [u8; 2],
     /// The number of `StaleTimestamp` answers to the current attempt. See [`MERGES_MAX`].
-    superseded: u8,
+    stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
     /// Bit set of the owners that refused permanently. These owners get no hint.
-    never: u16,
+    refused_permanently: u16,
     /// The fallback nodes of a sloppy quorum, in order of preference.
-    stand_ins: Vec<StandIn>,
+    fallbacks: Vec<Fallback>,
     spread: Spread,
     /// Whether the wait for slow owners has ended, so that fallback nodes may substitute for them.
-    late: bool,
+    owners_overdue: bool,
     /// The data type's reply to the client.
-    said: Option<Bytes>,
+    plugin_reply: Option<Bytes>,
 }
 
 /// What the coordinator must do after a node has answered a write.
@@ -159,14 +159,12 @@ pub enum Next {
     /// to be merged unchanged.
     Merge,
     /// A node reported a later timestamp. Retry the write with a greater timestamp.
-    Restamp {
+    Retimestamp {
         /// The timestamp that the retry must exceed.
         above: Hlc,
     },
     /// The answering node is in a later epoch. Retry the write when the coordinator has reached that epoch.
-    AwaitEpoch {
-        epoch: Epoch,
-    },
+    AwaitEpoch { epoch: Epoch },
     /// Send this reply to the client.
     Done(Reply),
 }
@@ -176,8 +174,8 @@ impl WriteOp {
     #[must_use]
     pub fn new(
         key: Key,
-        (version, past): (Version, Context),
-        seats: Seats,
+        (version, superseded): (Version, Context),
+        replicas: ReplicaSet,
         durability: Durability,
         policy: Policy,
     ) -> Self {
@@ -185,7 +183,7 @@ impl WriteOp {
             key,
             stage: Stage::first(&version),
             version,
-            past,
+            superseded,
             apply: None,
             receipt: None,
             owners: Vec::new(),
@@ -193,31 +191,31 @@ impl WriteOp {
             policy,
             sloppy: false,
             quorum: None,
-            table: TableDigest::default(),
-            tables: [0; 2],
+            ring_digest: RingDigest::default(),
+            owner_sets: [0; 2],
             tally: Tally::new(0, 0),
             ordering: [0; 2],
-            superseded: 0,
+            stale_answers: 0,
             refusals: BTreeSet::new(),
-            never: 0,
-            stand_ins: Vec::new(),
+            refused_permanently: 0,
+            fallbacks: Vec::new(),
             spread: Spread::default(),
-            late: false,
-            said: None,
+            owners_overdue: false,
+            plugin_reply: None,
         };
-        op.sit(seats);
+        op.set_replicas(replicas);
         op
     }
 
     /// Sets the owners and fallback nodes, and starts a new tally.
-    fn sit(&mut self, Seats { owners, tables, needed, ordering, spread, stand_ins }: Seats) {
-        self.tally = Tally::new(owners.len(), 0).tables(tables, needed).spread(spread);
-        let stand_in = |(node, zone)| StandIn { node, zone, seat: None, answer: None };
-        self.stand_ins = stand_ins.into_iter().filter(|(node, _)| !owners.contains(node)).map(stand_in).collect();
-        self.stand_ins.truncate(OWNERS_MAX);
-        self.tally.spare(self.stand_ins.len());
-        (self.owners, self.tables, self.spread) = (owners, tables, spread);
-        (self.ordering, self.superseded) = (ordering, 0);
+    fn set_replicas(&mut self, ReplicaSet { owners, owner_sets, needed, ordering, spread, fallbacks }: ReplicaSet) {
+        self.tally = Tally::new(owners.len(), 0).joint(owner_sets, needed).spread(spread);
+        let fallback = |(node, zone)| Fallback { node, zone, slot: None, answer: None };
+        self.fallbacks = fallbacks.into_iter().filter(|(node, _)| !owners.contains(node)).map(fallback).collect();
+        self.fallbacks.truncate(OWNERS_MAX);
+        self.tally.set_spare(self.fallbacks.len());
+        (self.owners, self.owner_sets, self.spread) = (owners, owner_sets, spread);
+        (self.ordering, self.stale_answers) = (ordering, 0);
     }
 
     /// Whether the timestamp of the write is final.
@@ -253,13 +251,13 @@ impl WriteOp {
     pub fn bytes(&self) -> usize {
         let seen_bytes = |apply: &Apply| apply.seen.iter().map(Version::value_bytes).sum();
         let value_bytes = self.apply.as_ref().map_or(self.version.value_bytes(), seen_bytes);
-        self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.past.bytes()
+        self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.superseded.bytes()
     }
 
     /// Whether the write is addressed to exactly the old and the new owners in `replicas`.
     #[must_use]
-    pub fn is_for(&self, seats: &Seats) -> bool {
-        self.owners == seats.owners && self.tables == seats.tables
+    pub fn is_for(&self, replicas: &ReplicaSet) -> bool {
+        self.owners == replicas.owners && self.owner_sets == replicas.owner_sets
     }
 
     /// The number of distinct zones that the acknowledgements must come from.
@@ -270,87 +268,89 @@ impl WriteOp {
 
     /// Whether the version still lacks its dot, because the coordinator has not stored it locally yet.
     #[must_use]
-    pub fn is_nameless(&self) -> bool {
+    pub fn lacks_dot(&self) -> bool {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
     /// The identity that a retry of this write must reuse. A data type operation that an earlier attempt applied keeps
     /// that attempt's dot, even if this attempt allocated none.
     #[must_use]
-    pub fn name(&self) -> Name {
-        let name = Name { ordered: self.is_ordered(), ..Name::of(&self.version) };
+    pub fn identity(&self) -> WriteIdentity {
+        let identity = WriteIdentity { ordered: self.is_ordered(), ..WriteIdentity::of(&self.version) };
         match self.apply {
-            Some(Apply { deed: Deed::Again(dot), .. }) if self.is_nameless() => Name { dot, ..name },
-            _ => name,
+            Some(Apply { action: ApplyAction::Rewrite(dot), .. }) if self.lacks_dot() => {
+                WriteIdentity { dot, ..identity }
+            }
+            _ => identity,
         }
     }
 
     /// Whether an earlier attempt has already applied this data type operation. An error must then not claim that
     /// nothing was written.
     #[must_use]
-    pub fn is_again(&self) -> bool {
-        matches!(self.apply, Some(Apply { deed: Deed::Again(_), .. }))
+    pub fn is_already_applied(&self) -> bool {
+        matches!(self.apply, Some(Apply { action: ApplyAction::Rewrite(_), .. }))
     }
 
     /// Whether the write has fallback nodes that can substitute for owners.
     #[must_use]
     pub fn is_sloppy(&self) -> bool {
-        !self.stand_ins.is_empty()
+        !self.fallbacks.is_empty()
     }
 
     /// Stops waiting for slow owners: [`Self::choose_fallbacks`] then treats owners that have not answered as
     /// unavailable.
-    pub fn mark_late(&mut self) {
-        self.late = true;
+    pub fn mark_owners_overdue(&mut self) {
+        self.owners_overdue = true;
     }
 
     /// Chooses fallback nodes for owners that are unreachable, are overdue or have refused. Chooses only as many as the
     /// quorum needs.
     ///
     /// Returns `(fallback node, owner)` pairs. The caller must send each fallback node a hint for its owner.
-    pub fn call_stand_ins(&mut self, is_there: impl Fn(NodeId) -> bool) -> Vec<(NodeId, NodeId)> {
-        let mut called = Vec::new();
-        let nobody = self.stand_ins.is_empty() || self.is_nameless();
-        if nobody || self.tally.verdict() != Verdict::Pending {
-            return called;
+    pub fn choose_fallbacks(&mut self, is_reachable: impl Fn(NodeId) -> bool) -> Vec<(NodeId, NodeId)> {
+        let mut chosen = Vec::new();
+        let not_applicable = self.fallbacks.is_empty() || self.lacks_dot();
+        if not_applicable || self.tally.verdict() != Verdict::Pending {
+            return chosen;
         }
         // Each owner has one slot in the quorum. Find the slots that are filled, or that a pending answer can fill.
-        let (mut seats, mut spread) = (0u16, self.spread);
+        let (mut slots, mut spread) = (0u16, self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
-            let comes = !self.tally.answered(i) && !self.late && is_there(*owner);
-            seats |= u16::from(comes || self.tally.acked(i)) << i;
+            let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
+            slots |= u16::from(expected || self.tally.acked(i)) << i;
         }
-        for StandIn { node, zone, seat, answer } in &self.stand_ins {
-            let Some(seat) = seat.filter(|seat| seats & 1 << seat == 0) else { continue };
-            if *answer == Some(true) || answer.is_none() && is_there(*node) {
-                seats |= 1 << seat;
-                spread.zones[seat] = *zone;
+        for Fallback { node, zone, slot, answer } in &self.fallbacks {
+            let Some(slot) = slot.filter(|slot| slots & 1 << slot == 0) else { continue };
+            if *answer == Some(true) || answer.is_none() && is_reachable(*node) {
+                slots |= 1 << slot;
+                spread.zones[slot] = *zone;
             }
         }
         // Assign fallback nodes to empty slots until the quorum is within reach.
-        while !self.tally.suffices(seats, &spread) {
+        while !self.tally.suffices(slots, &spread) {
             // While the partition moves, prefer a slot that counts for both the old and the new owners.
-            let free = (0..self.owners.len()).filter(|i| seats & 1 << i == 0);
-            let worth = |i: &usize| core::cmp::Reverse(self.tally.lacking(*i, seats, &spread));
-            let seat = free.min_by_key(worth);
-            let known = |zone: u8| (0..self.owners.len()).any(|i| seats & 1 << i != 0 && spread.zones[i] == zone);
-            let free = |s: &&mut StandIn| s.seat.is_none() && is_there(s.node);
+            let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0);
+            let worth = |i: &usize| core::cmp::Reverse(self.tally.unmet_quorums(*i, slots, &spread));
+            let slot = free.min_by_key(worth);
+            let known = |zone: u8| (0..self.owners.len()).any(|i| slots & 1 << i != 0 && spread.zones[i] == zone);
+            let free = |s: &&mut Fallback| s.slot.is_none() && is_reachable(s.node);
             // If zones are required, prefer a node in a zone that is not covered yet. `min_by_key` keeps the order of
             // ties.
-            let next = self.stand_ins.iter_mut().filter(free).min_by_key(|s| spread.zones_min > 1 && known(s.zone));
-            let (Some(seat), Some(next)) = (seat, next) else { break };
-            next.seat = Some(seat);
-            seats |= 1 << seat;
-            spread.zones[seat] = next.zone;
-            called.push((next.node, self.owners[seat]));
+            let next = self.fallbacks.iter_mut().filter(free).min_by_key(|s| spread.zones_min > 1 && known(s.zone));
+            let (Some(slot), Some(next)) = (slot, next) else { break };
+            next.slot = Some(slot);
+            slots |= 1 << slot;
+            spread.zones[slot] = next.zone;
+            chosen.push((next.node, self.owners[slot]));
         }
-        called
+        chosen
     }
 
     /// The `(fallback node, owner)` pairs of the hints that were sent and have not been answered.
-    pub fn unanswered_stand_ins(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
-        let open = |s: &StandIn| s.seat.filter(|_| s.answer.is_none()).map(|seat| (s.node, self.owners[seat]));
-        self.stand_ins.iter().filter_map(open)
+    pub fn unanswered_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
+        let open = |s: &Fallback| s.slot.filter(|_| s.answer.is_none()).map(|slot| (s.node, self.owners[slot]));
+        self.fallbacks.iter().filter_map(open)
     }
 
     /// The owners that have not answered the current attempt.
@@ -361,9 +361,9 @@ impl WriteOp {
 
     /// The owners that need a hint: they have not acknowledged or permanently refused, and no fallback node has a hint
     /// for them.
-    pub fn owed(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let settled = |i| self.tally.acked(i) || self.tally.kept(i) || self.never & 1 << i != 0;
-        self.owners.iter().enumerate().filter(move |(i, _)| !settled(*i)).map(|(_, node)| *node)
+    pub fn owners_needing_hints(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let needs_no_hint = |i| self.tally.acked(i) || self.tally.hinted(i) || self.refused_permanently & 1 << i != 0;
+        self.owners.iter().enumerate().filter(move |(i, _)| !needs_no_hint(*i)).map(|(_, node)| *node)
     }
 
     /// The number of nodes known to store this attempt's version or a version that supersedes it. Counts owners and
@@ -375,8 +375,8 @@ impl WriteOp {
 
     /// Handles an owner's answer that arrives after the reply to the client. Returns true if the owner rejected the
     /// timestamp or the epoch. The caller must then resend the version as a repair, which skips those checks.
-    pub fn late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
-        matches!(self.answered(owner, outcome), Next::Merge | Next::Restamp { .. } | Next::AwaitEpoch { .. })
+    pub fn answered_late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
+        matches!(self.answered(owner, outcome), Next::Merge | Next::Retimestamp { .. } | Next::AwaitEpoch { .. })
     }
 
     /// Handles the answer of an owner or a fallback node to the current attempt, and returns the next step.
@@ -384,40 +384,42 @@ impl WriteOp {
         if self.stage == Stage::AllocatingDot && node == self.version.dot.node {
             self.stage = Stage::NeedsDot;
         }
-        let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.stood_in(node, outcome) };
+        let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
-            WriteOutcome::Held => self.tally.ack(i),
-            WriteOutcome::Minted { counter } => {
+            WriteOutcome::Stored => self.tally.ack(i),
+            WriteOutcome::DotAllocated { counter } => {
                 (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
                 self.tally.ack(i);
             }
-            WriteOutcome::Applied { counter, state, past, reply } => {
+            WriteOutcome::Applied { counter, state, superseded, reply } => {
                 (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
                 self.version.digest = value_digest(Some(state));
                 self.version.value = Some(state.clone());
-                self.past = past.clone();
-                self.said = reply.clone();
+                self.superseded = superseded.clone();
+                self.plugin_reply = reply.clone();
                 self.apply = None;
                 self.tally.ack(i);
             }
-            WriteOutcome::Recalled(_) => {}
-            WriteOutcome::NotApplied(_) if self.is_again() => return Next::Done(Err(self.lost())),
+            WriteOutcome::DedupAnswer(_) => {}
+            WriteOutcome::NotApplied(_) if self.is_already_applied() => return Next::Done(Err(self.quorum_lost())),
             // This node has no capacity for a plugin instance, but another owner may be able to coordinate the write.
-            WriteOutcome::NotApplied(TypeError::NoRoom(_)) => return Next::Done(Err(self.not_named(Refused::Busy))),
-            WriteOutcome::NotApplied(error) => return Next::Done(Err(OpError::Type { error: error.clone() })),
-            WriteOutcome::Refused(refused) if self.is_nameless() => {
-                self.refusals.insert(*refused);
-                return Next::Done(Err(self.not_named(*refused)));
+            WriteOutcome::NotApplied(TypeError::NoSpace(_)) => {
+                return Next::Done(Err(self.no_dot_error(Refused::Busy)));
             }
-            WriteOutcome::StaleStamp { .. } if self.merges() => return Next::Merge,
+            WriteOutcome::NotApplied(error) => return Next::Done(Err(OpError::Type { error: error.clone() })),
+            WriteOutcome::Refused(refused) if self.lacks_dot() => {
+                self.refusals.insert(*refused);
+                return Next::Done(Err(self.no_dot_error(*refused)));
+            }
+            WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
             // A stale timestamp is not an acknowledgement. If the later write was acknowledged, every write quorum
             // includes an owner that reports it. So an attempt that succeeds is later than all writes acknowledged
             // before it began.
-            WriteOutcome::StaleStamp { latest } => return Next::Restamp { above: *latest },
+            WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
                 self.tally.refuse(i);
-                self.never |= u16::from(!refused.passes()) << i;
+                self.refused_permanently |= u16::from(!refused.is_transient()) << i;
                 self.refusals.insert(*refused);
             }
         }
@@ -430,34 +432,34 @@ impl WriteOp {
 
     /// Counts a `StaleTimestamp` answer, and returns whether to ask the owner to merge the write. Owners of an older
     /// release ignore that request and repeat their answer, so [`MERGES_MAX`] limits the requests.
-    fn merges(&mut self) -> bool {
-        self.superseded = self.superseded.saturating_add(1);
-        self.is_ordered() && self.superseded <= MERGES_MAX
+    fn should_merge(&mut self) -> bool {
+        self.stale_answers = self.stale_answers.saturating_add(1);
+        self.is_ordered() && self.stale_answers <= MERGES_MAX
     }
 
     /// Handles the answer of a node that is not an owner. Only a fallback node that was sent a hint counts.
-    fn stood_in(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
-        let asked = self.stand_ins.iter_mut().find(|s| s.node == node);
-        let Some((stand_in, seat)) = asked.and_then(|s| s.seat.map(|seat| (s, seat))) else { return Next::Wait };
+    fn fallback_answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
+        let asked = self.fallbacks.iter_mut().find(|s| s.node == node);
+        let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return Next::Wait };
         match outcome {
-            WriteOutcome::Held => {
-                stand_in.answer = Some(true);
-                self.tally.keep(seat, stand_in.zone);
+            WriteOutcome::Stored => {
+                fallback.answer = Some(true);
+                self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             // The fallback node has promised tombstone GC to accept no hints at or below `latest`.
-            WriteOutcome::StaleStamp { latest } if self.stage != Stage::Ordered => {
-                return Next::Restamp { above: *latest };
+            WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
+                return Next::Retimestamp { above: *latest };
             }
-            WriteOutcome::StaleStamp { .. } | WriteOutcome::Refused(_) => {
-                stand_in.answer.get_or_insert(false);
+            WriteOutcome::StaleTimestamp { .. } | WriteOutcome::Refused(_) => {
+                fallback.answer.get_or_insert(false);
                 if let WriteOutcome::Refused(refused) = outcome {
                     self.refusals.insert(*refused);
                 }
-                self.tally.spare(self.stand_ins.iter().filter(|s| s.answer.is_none()).count());
+                self.tally.set_spare(self.fallbacks.iter().filter(|s| s.answer.is_none()).count());
             }
-            WriteOutcome::Minted { .. } | WriteOutcome::Applied { .. } => {}
-            WriteOutcome::Recalled(_) | WriteOutcome::NotApplied(_) => {}
+            WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } => {}
+            WriteOutcome::DedupAnswer(_) | WriteOutcome::NotApplied(_) => {}
         }
         self.next()
     }
@@ -466,30 +468,30 @@ impl WriteOp {
         match self.tally.verdict() {
             Verdict::Pending => Next::Wait,
             Verdict::Won => Next::Done(Ok(self.answer())),
-            Verdict::Lost => Next::Done(Err(self.lost())),
+            Verdict::Lost => Next::Done(Err(self.quorum_lost())),
         }
     }
 
     fn answer(&self) -> Answer {
         let context = self.policy.causal.then(|| {
-            let mut context = self.past.clone();
+            let mut context = self.superseded.clone();
             context.add(self.version.dot);
             context
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
         if self.policy.typed() {
-            return Answer::Applied { written: self.version.written, acks, hints, reply: self.said.clone() };
+            return Answer::Applied { written: self.version.written, acks, hints, reply: self.plugin_reply.clone() };
         }
         Answer::Written { written: self.version.written, acks, hints, context }
     }
 
     /// Starts a new attempt with another version and the key's current owners. Answers to the previous attempt no
     /// longer count.
-    pub fn again(&mut self, version: Version, seats: Seats) {
+    pub fn restart(&mut self, version: Version, replicas: ReplicaSet) {
         self.resume(version, false);
-        self.sit(seats);
+        self.set_replicas(replicas);
         self.refusals.clear();
-        self.never = 0;
+        self.refused_permanently = 0;
     }
 
     /// The error for a write that reaches its deadline without a quorum.
@@ -506,13 +508,13 @@ impl WriteOp {
 
     /// The error for a write whose dot the coordinator could not allocate. [`OpError::NoDot`] guarantees that nothing
     /// was written.
-    fn not_named(&self, refused: Refused) -> OpError {
+    fn no_dot_error(&self, refused: Refused) -> OpError {
         match refused {
             // After a store failure, the write may be on disk with a dot. A retry on another owner would allocate a
             // second dot.
-            Refused::Store | Refused::TooManySiblings => self.lost(),
-            _ if self.is_again() => self.lost(),
-            refused => OpError::NotNamed { refused: refused.to_string() },
+            Refused::Store | Refused::TooManySiblings => self.quorum_lost(),
+            _ if self.is_already_applied() => self.quorum_lost(),
+            refused => OpError::NoDot { refused: refused.to_string() },
         }
     }
 
@@ -522,7 +524,7 @@ impl WriteOp {
     }
 
     /// The error for a write that can no longer reach its quorum.
-    fn lost(&self) -> OpError {
+    fn quorum_lost(&self) -> OpError {
         if self.refusals.contains(&Refused::TooManySiblings) {
             return self.too_many_siblings();
         }

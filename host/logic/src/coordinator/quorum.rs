@@ -56,12 +56,12 @@ pub struct Tally {
     acked: u16,
     refused: u16,
     /// Bit set of the owners for which a fallback node has stored a hint.
-    kept: u16,
+    hinted: u16,
     /// The number of fallback nodes that may still store a hint.
     spare: u8,
     spread: Spread,
     /// The old and the new owners of a moving partition, as bit sets. Both are zero if the partition does not move.
-    tables: [u16; 2],
+    owner_sets: [u16; 2],
 }
 
 impl Tally {
@@ -75,18 +75,18 @@ impl Tally {
             needed: [needed; 2],
             acked: 0,
             refused: 0,
-            kept: 0,
+            hinted: 0,
             spare: 0,
             spread,
-            tables: [0; 2],
+            owner_sets: [0; 2],
         }
     }
 
     /// Requires a separate quorum in each of two owner sets, given as bit sets (a joint quorum). A single quorum over
     /// their union could fall entirely in one set, and reads from the other set would miss the write.
     #[must_use]
-    pub fn tables(self, tables: [u16; 2], needed: [u8; 2]) -> Self {
-        Self { tables, needed, ..self }
+    pub fn joint(self, joint: [u16; 2], needed: [u8; 2]) -> Self {
+        Self { owner_sets: joint, needed, ..self }
     }
 
     /// Sets the zone requirement.
@@ -96,7 +96,7 @@ impl Tally {
     }
 
     /// Sets the number of fallback nodes that may still store a hint.
-    pub fn spare(&mut self, nodes: usize) {
+    pub fn set_spare(&mut self, nodes: usize) {
         self.spare = nodes.min(OWNERS_MAX) as u8;
     }
 
@@ -109,9 +109,9 @@ impl Tally {
     }
 
     /// Records that a fallback node in `zone` has stored a hint for `owner`.
-    pub fn keep(&mut self, owner: usize, zone: u8) {
+    pub fn ack_hint(&mut self, owner: usize, zone: u8) {
         debug_assert!(owner < usize::from(self.owners) && zone < Spread::ZONES_MAX);
-        self.kept |= 1 << owner;
+        self.hinted |= 1 << owner;
         if !self.acked(owner) {
             self.spread.zones[owner] = zone;
         }
@@ -136,8 +136,8 @@ impl Tally {
 
     /// Whether a fallback node has stored a hint for the owner.
     #[must_use]
-    pub fn kept(&self, owner: usize) -> bool {
-        self.kept & (1 << owner) != 0
+    pub fn hinted(&self, owner: usize) -> bool {
+        self.hinted & (1 << owner) != 0
     }
 
     /// The number of owners that have acknowledged.
@@ -155,13 +155,13 @@ impl Tally {
     /// The number of owners that have not acknowledged, but for which a fallback node has stored a hint.
     #[must_use]
     pub fn hints(&self) -> u8 {
-        (self.kept & !self.acked).count_ones() as u8
+        (self.hinted & !self.acked).count_ones() as u8
     }
 
     /// The size of the quorum. While the partition moves, this is the larger of the two quorums.
     #[must_use]
     pub fn needed(&self) -> u8 {
-        self.each_table().map(|(_, needed)| needed).max().unwrap_or(0)
+        self.quorums().map(|(_, needed)| needed).max().unwrap_or(0)
     }
 
     /// The number of owners.
@@ -172,45 +172,45 @@ impl Tally {
 
     /// Whether acknowledgements for the bit set `slots` would satisfy the quorum and the zone requirement.
     #[must_use]
-    pub fn suffices(&self, seats: u16, spread: &Spread) -> bool {
-        self.each_table().all(|table| self.suffices_in(table, seats, spread))
+    pub fn suffices(&self, slots: u16, spread: &Spread) -> bool {
+        self.quorums().all(|set| self.suffices_in(set, slots, spread))
     }
 
     /// The one or two owner sets in effect, each as a bit set with its quorum size.
-    fn each_table(&self) -> impl Iterator<Item = (u16, u8)> + use<> {
-        let all = if self.tables == [0; 2] { [u16::MAX, 0] } else { self.tables };
-        all.into_iter().zip(self.needed).filter(|(table, _)| *table != 0)
+    fn quorums(&self) -> impl Iterator<Item = (u16, u8)> + use<> {
+        let all = if self.owner_sets == [0; 2] { [u16::MAX, 0] } else { self.owner_sets };
+        all.into_iter().zip(self.needed).filter(|(set, _)| *set != 0)
     }
 
-    fn suffices_in(&self, (table, needed): (u16, u8), seats: u16, spread: &Spread) -> bool {
-        let seats = seats & table;
-        let positions = (0..usize::from(self.owners)).filter(|i| seats & 1 << i != 0);
+    fn suffices_in(&self, (set, needed): (u16, u8), slots: u16, spread: &Spread) -> bool {
+        let slots = slots & set;
+        let positions = (0..usize::from(self.owners)).filter(|i| slots & 1 << i != 0);
         let zones = if spread.zones_min > 1 { spread.zones_of(positions) } else { spread.zones_min };
-        seats.count_ones() as u8 >= needed && zones >= spread.zones_min
+        slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
     /// The number of owner sets that contain `owner` and whose quorum `slots` does not satisfy.
     #[must_use]
-    pub fn lacking(&self, owner: usize, seats: u16, spread: &Spread) -> usize {
-        let lacks = |table: &(u16, u8)| table.0 & 1 << owner != 0 && !self.suffices_in(*table, seats, spread);
-        self.each_table().filter(lacks).count()
+    pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
+        let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);
+        self.quorums().filter(lacks).count()
     }
 
     /// Whether the quorum is reached, can still be reached, or has failed.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        let taken = self.acked | self.kept;
+        let taken = self.acked | self.hinted;
         let hopeless = self.refused & !taken;
         let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
         // A spare fallback node may be in any zone, so ignore the zone requirement while one is left.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
-        let reachable = |(table, needed): (u16, u8)| {
-            let spare = ((hopeless & table).count_ones() as u8).min(self.spare);
-            self.suffices_in((table, needed.saturating_sub(spare)), open, &spread)
+        let reachable = |(set, needed): (u16, u8)| {
+            let spare = ((hopeless & set).count_ones() as u8).min(self.spare);
+            self.suffices_in((set, needed.saturating_sub(spare)), open, &spread)
         };
         if self.suffices(taken, &self.spread) {
             Verdict::Won
-        } else if self.each_table().all(reachable) {
+        } else if self.quorums().all(reachable) {
             Verdict::Pending
         } else {
             Verdict::Lost
@@ -259,22 +259,22 @@ mod tests {
     #[test]
     fn an_owner_and_its_fallback_count_once() {
         let mut tally = Tally::new(3, 2);
-        tally.spare(2);
-        tally.keep(1, 16);
+        tally.set_spare(2);
+        tally.ack_hint(1, 16);
         tally.ack(1);
         assert_eq!((tally.verdict(), tally.acks(), tally.hints()), (Verdict::Pending, 1, 0));
-        tally.keep(2, 17);
+        tally.ack_hint(2, 17);
         assert_eq!((tally.verdict(), tally.acks(), tally.hints()), (Verdict::Won, 1, 1));
     }
 
     #[test]
     fn a_quorum_fails_only_when_no_fallback_is_left() {
         let mut tally = Tally::new(3, 2);
-        tally.spare(1);
+        tally.set_spare(1);
         tally.refuse(0);
         tally.refuse(1);
         assert_eq!(tally.verdict(), Verdict::Pending);
-        tally.spare(0);
+        tally.set_spare(0);
         assert_eq!(tally.verdict(), Verdict::Lost);
     }
 
@@ -301,13 +301,13 @@ mod tests {
             answers in prop::collection::vec((0usize..5, any::<bool>()), 0..12),
         ) {
             // The old owners are 0, 1, 2, and the new owners are 1, 3, 4.
-            let tables = [0b0_0111u16, 0b1_1010];
-            let mut both = Tally::new(5, 0).tables(tables, needed);
+            let owner_sets = [0b0_0111u16, 0b1_1010];
+            let mut both = Tally::new(5, 0).joint(owner_sets, needed);
             let mut alone = needed.map(|needed| Tally::new(3, needed));
             for (owner, did) in answers {
                 if did { both.ack(owner) } else { both.refuse(owner) }
-                for (tally, table) in alone.iter_mut().zip([[0, 1, 2], [1, 3, 4]]) {
-                    if let Some(i) = table.iter().position(|at| *at == owner) {
+                for (tally, set) in alone.iter_mut().zip([[0, 1, 2], [1, 3, 4]]) {
+                    if let Some(i) = set.iter().position(|at| *at == owner) {
                         if did { tally.ack(i) } else { tally.refuse(i) }
                     }
                 }

@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 /// Maximum size of a data type's reply in the cache. Longer replies are dropped, because the cache has thousands of
 /// entries.
-const SAID_BYTES_MAX: usize = 1 << 10;
+const REPLY_BYTES_MAX: usize = 1 << 10;
 
 /// The idempotency key of a write. The client chooses it, or [`item_id`] derives it for an item of a batch.
 pub type RequestId = u128;
@@ -23,7 +23,7 @@ pub fn item_id(batch: RequestId, item: u32) -> RequestId {
 
 /// The identity of a write's version. A retry reuses it, so that both attempts write the same version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Name {
+pub struct WriteIdentity {
     /// The version's dot. The counter is zero if no dot was allocated.
     pub dot: Dot,
     pub written: Hlc,
@@ -34,7 +34,7 @@ pub struct Name {
     pub ordered: bool,
 }
 
-impl Name {
+impl WriteIdentity {
     /// The identity of `version`, with a timestamp that is not final yet.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
@@ -45,10 +45,10 @@ impl Name {
 
 #[derive(Clone, Debug)]
 enum Outcome {
-    UnderWay,
+    InProgress,
     Done(Reply),
     /// The write ended without a quorum. Some owners may have stored the version.
-    Unknown(Name),
+    Unknown(WriteIdentity),
 }
 
 /// The result of looking up a write's request id, which determines how the coordinator proceeds.
@@ -57,18 +57,18 @@ pub enum Seen {
     /// The id is unknown. Apply the write.
     New,
     /// An earlier attempt has an unknown outcome. Apply the write with that attempt's identity.
-    Again(Name),
+    Again(WriteIdentity),
     /// An earlier attempt succeeded. Return its reply.
     Done(Reply),
     /// An earlier attempt is still running.
-    UnderWay,
+    InProgress,
     /// The id was used for a write with another key or value.
     Different,
 }
 
 /// A bounded cache of the outcomes of recent writes, by request id. The oldest ids are evicted first.
 #[derive(Debug)]
-pub struct Memory {
+pub struct RetryCache {
     max: usize,
     known: BTreeMap<RequestId, (u64, Outcome)>,
     order: VecDeque<RequestId>,
@@ -82,7 +82,7 @@ pub fn fingerprint(key: &Key, value: Option<&Bytes>) -> u64 {
     xxh3_64_with_seed(&key.partition_key, seed)
 }
 
-impl Memory {
+impl RetryCache {
     /// Creates a cache for up to `max` ids. The capacity is at least one.
     #[must_use]
     pub fn new(max: usize) -> Self {
@@ -93,11 +93,11 @@ impl Memory {
     pub fn begin(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
-            Some((_, Outcome::UnderWay)) => Seen::UnderWay,
+            Some((_, Outcome::InProgress)) => Seen::InProgress,
             Some((_, Outcome::Done(reply))) => Seen::Done(reply.clone()),
-            Some((_, outcome @ Outcome::Unknown(_))) => match core::mem::replace(outcome, Outcome::UnderWay) {
-                Outcome::Unknown(name) => Seen::Again(name),
-                Outcome::UnderWay | Outcome::Done(_) => Seen::New,
+            Some((_, outcome @ Outcome::Unknown(_))) => match core::mem::replace(outcome, Outcome::InProgress) {
+                Outcome::Unknown(identity) => Seen::Again(identity),
+                Outcome::InProgress | Outcome::Done(_) => Seen::New,
             },
             None => {
                 while self.order.len() >= self.max {
@@ -106,7 +106,7 @@ impl Memory {
                     }
                 }
                 self.order.push_back(request);
-                self.known.insert(request, (fingerprint, Outcome::UnderWay));
+                self.known.insert(request, (fingerprint, Outcome::InProgress));
                 Seen::New
             }
         }
@@ -118,7 +118,7 @@ impl Memory {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
             Some((_, outcome)) => {
-                *outcome = Outcome::UnderWay;
+                *outcome = Outcome::InProgress;
                 Seen::New
             }
             None => self.begin(request, fingerprint),
@@ -130,27 +130,27 @@ impl Memory {
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
             Some((_, Outcome::Done(_))) => true,
-            Some((_, Outcome::Unknown(name))) => name.dot.counter != 0,
-            Some((_, Outcome::UnderWay)) | None => false,
+            Some((_, Outcome::Unknown(identity))) => identity.dot.counter != 0,
+            Some((_, Outcome::InProgress)) | None => false,
         }
     }
 
     #[must_use]
-    pub fn knows(&self, request: RequestId) -> bool {
+    pub fn contains(&self, request: RequestId) -> bool {
         self.known.contains_key(&request)
     }
 
     /// Records the outcome of a write. After a success, a retry gets the same reply. After an error, a retry reuses
     /// `identity`.
-    pub fn end(&mut self, request: RequestId, name: Name, reply: &Reply) {
+    pub fn end(&mut self, request: RequestId, identity: WriteIdentity, reply: &Reply) {
         let Some((_, outcome)) = self.known.get_mut(&request) else { return };
         *outcome = match reply.clone() {
             Ok(Answer::Applied { written, acks, hints, reply }) => {
-                let reply = reply.filter(|said| said.len() <= SAID_BYTES_MAX);
+                let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
                 Outcome::Done(Ok(Answer::Applied { written, acks, hints, reply }))
             }
             reply @ Ok(_) => Outcome::Done(reply),
-            Err(_) => Outcome::Unknown(name),
+            Err(_) => Outcome::Unknown(identity),
         };
     }
 }
@@ -158,13 +158,13 @@ impl Memory {
 /// Records the owner and incarnation to which this node forwarded each data type operation. A retry must not go to
 /// another owner, which would apply the operation twice. The oldest ids are evicted first.
 #[derive(Debug)]
-pub struct Handed {
+pub struct ForwardedOps {
     max: usize,
     known: BTreeMap<RequestId, (NodeId, Incarnation)>,
     order: VecDeque<RequestId>,
 }
 
-impl Handed {
+impl ForwardedOps {
     /// Creates a table for up to `max` ids. The capacity is at least one.
     #[must_use]
     pub fn new(max: usize) -> Self {
@@ -173,7 +173,7 @@ impl Handed {
 
     /// The owner and incarnation to which the request was forwarded.
     #[must_use]
-    pub fn to(&self, request: RequestId) -> Option<(NodeId, Incarnation)> {
+    pub fn owner_of(&self, request: RequestId) -> Option<(NodeId, Incarnation)> {
         self.known.get(&request).copied()
     }
 
@@ -185,7 +185,7 @@ impl Handed {
     }
 
     /// Records that the request was forwarded to `to`. No owner that got the request earlier may have applied it.
-    pub fn hand(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
+    pub fn insert(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
         if self.known.insert(request, to).is_none() {
             self.order.push_back(request);
         }
@@ -204,62 +204,65 @@ mod tests {
 
     const KEY: RequestId = 7;
 
-    fn name(counter: u64) -> Name {
+    fn identity(counter: u64) -> WriteIdentity {
         let (dot, written) = (Dot { counter, ..Dot::default() }, Hlc(counter));
-        Name { dot, written, epoch: Epoch(1), expires_ms: 0, ordered: false }
+        WriteIdentity { dot, written, epoch: Epoch(1), expires_ms: 0, ordered: false }
     }
 
     #[test]
     fn a_retry_of_a_completed_write_gets_the_cached_reply() {
-        let mut memory = Memory::new(10);
-        assert_eq!(memory.begin(KEY, 1), Seen::New);
-        assert_eq!(memory.begin(KEY, 1), Seen::UnderWay);
+        let mut cache = RetryCache::new(10);
+        assert_eq!(cache.begin(KEY, 1), Seen::New);
+        assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
         let reply = Ok(Answer::Written { written: Hlc(1), acks: 2, hints: 0, context: None });
-        memory.end(KEY, name(1), &reply);
-        assert_eq!(memory.begin(KEY, 1), Seen::Done(reply));
-        assert_eq!(memory.begin(KEY, 2), Seen::Different);
+        cache.end(KEY, identity(1), &reply);
+        assert_eq!(cache.begin(KEY, 1), Seen::Done(reply));
+        assert_eq!(cache.begin(KEY, 2), Seen::Different);
     }
 
     #[test]
     fn long_replies_are_not_cached() {
-        let mut memory = Memory::new(10);
+        let mut cache = RetryCache::new(10);
         let applied = |reply| Ok(Answer::Applied { written: Hlc(1), acks: 2, hints: 0, reply });
-        for (id, bytes, kept) in [(1, SAID_BYTES_MAX, true), (2, SAID_BYTES_MAX + 1, false)] {
-            let said = Some(Bytes::from(alloc::vec![7; bytes]));
-            memory.begin(id, 1);
-            memory.end(id, name(1), &applied(said.clone()));
-            assert_eq!(memory.begin(id, 1), Seen::Done(applied(said.filter(|_| kept))));
+        for (id, bytes, kept) in [(1, REPLY_BYTES_MAX, true), (2, REPLY_BYTES_MAX + 1, false)] {
+            let output = Some(Bytes::from(alloc::vec![7; bytes]));
+            cache.begin(id, 1);
+            cache.end(id, identity(1), &applied(output.clone()));
+            assert_eq!(cache.begin(id, 1), Seen::Done(applied(output.filter(|_| kept))));
         }
     }
 
     #[test]
     fn a_retry_after_an_unknown_outcome_reuses_the_identity() {
-        let mut memory = Memory::new(10);
-        memory.begin(KEY, 1);
-        memory.end(KEY, name(5), &Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }));
-        assert_eq!(memory.begin(KEY, 1), Seen::Again(name(5)));
-        assert_eq!(memory.begin(KEY, 1), Seen::UnderWay);
+        let mut cache = RetryCache::new(10);
+        cache.begin(KEY, 1);
+        cache.end(KEY, identity(5), &Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }));
+        assert_eq!(cache.begin(KEY, 1), Seen::Again(identity(5)));
+        assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
     }
 
     #[test]
     fn the_oldest_ids_are_evicted_first() {
-        let mut memory = Memory::new(2);
+        let mut cache = RetryCache::new(2);
         for id in 0..3 {
-            memory.begin(id, 1);
+            cache.begin(id, 1);
         }
-        assert_eq!(memory.known.len(), 2);
-        assert_eq!(memory.begin(2, 1), Seen::UnderWay);
-        assert_eq!(memory.begin(0, 1), Seen::New);
+        assert_eq!(cache.known.len(), 2);
+        assert_eq!(cache.begin(2, 1), Seen::InProgress);
+        assert_eq!(cache.begin(0, 1), Seen::New);
     }
 
     #[test]
     fn the_latest_owner_of_a_forwarded_operation_is_kept_until_eviction() {
-        let (mut handed, to) = (Handed::new(2), |node| (NodeId(node), Incarnation(1)));
-        handed.hand(1, to(1));
-        handed.hand(1, to(2));
-        handed.hand(2, to(3));
-        assert_eq!((handed.to(1), handed.to(2), handed.to(3)), (Some(to(2)), Some(to(3)), None));
-        handed.hand(3, to(1));
-        assert_eq!((handed.to(1), handed.to(3)), (None, Some(to(1))));
+        let (mut forwarded, to) = (ForwardedOps::new(2), |node| (NodeId(node), Incarnation(1)));
+        forwarded.insert(1, to(1));
+        forwarded.insert(1, to(2));
+        forwarded.insert(2, to(3));
+        assert_eq!(
+            (forwarded.owner_of(1), forwarded.owner_of(2), forwarded.owner_of(3)),
+            (Some(to(2)), Some(to(3)), None)
+        );
+        forwarded.insert(3, to(1));
+        assert_eq!((forwarded.owner_of(1), forwarded.owner_of(3)), (None, Some(to(1))));
     }
 }

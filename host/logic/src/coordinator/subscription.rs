@@ -152,7 +152,7 @@ mod tests {
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };
-        let cursor = Cursor { since: Since::Sealed(Epoch(1)), source, pass: None };
+        let cursor = Cursor { since: Since::Watermark(Epoch(1)), source, pass: None };
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
     }
 

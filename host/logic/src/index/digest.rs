@@ -51,7 +51,7 @@ use alloc::vec::Vec;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 /// One digest for each bucket of a partition.
-pub type Sums = Vec<u128>;
+pub type BucketDigests = Vec<u128>;
 
 /// The epochs that a digest covers, relative to the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -114,7 +114,7 @@ pub struct Delta {
     pub bucket: u16,
     pub epoch: Epoch,
     /// The amount to add to the bucket's digest, with wrapping.
-    pub sum: u128,
+    pub digest: u128,
 }
 
 /// A node's digests, shared by the writer thread and anti-entropy.
@@ -130,23 +130,27 @@ pub trait Digests: Send + Sync {
     fn stage(&self, deltas: Vec<Delta>) -> Batch;
 
     /// Applies the staged deltas if their batch was committed, and discards them otherwise.
-    fn settle(&self, committed: bool);
+    fn finish(&self, committed: bool);
 
     /// The digests of a range. Returns `None` if records of a later epoch are already stored, because the epochs can't
     /// be separated then.
-    fn sums(&self, range: Range) -> Option<Sums>;
+    fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
     /// epoch.
-    fn correct(&self, partition: PartitionId, bucket: u16, records: &BTreeMap<(KeyspaceId, Epoch), u128>)
-    -> Vec<Delta>;
+    fn corrections(
+        &self,
+        partition: PartitionId,
+        bucket: u16,
+        records: &BTreeMap<(KeyspaceId, Epoch), u128>,
+    ) -> Vec<Delta>;
 
     /// The partitions that have records, each paired with the replication factors of the keyspaces that have records
     /// there.
     fn held(&self) -> Vec<(PartitionId, u8)>;
 
     /// The first bucket from `bucket` on in which the keyspace has records.
-    fn filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
+    fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
 
     /// The first partition that has digests of a dropped keyspace. A keyspace counts as dropped if it is unknown and
     /// its id is below `next`.
@@ -171,29 +175,29 @@ impl<H: HoldsDigests> Digests for H {
         self.with_digests(|table| table.stage(deltas))
     }
 
-    fn settle(&self, committed: bool) {
-        self.with_digests(|table| table.settle(committed));
+    fn finish(&self, committed: bool) {
+        self.with_digests(|table| table.finish(committed));
     }
 
-    fn sums(&self, range: Range) -> Option<Sums> {
-        self.with_digests(|table| table.sums(range))
+    fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
+        self.with_digests(|table| table.bucket_digests(range))
     }
 
-    fn correct(
+    fn corrections(
         &self,
         partition: PartitionId,
         bucket: u16,
         records: &BTreeMap<(KeyspaceId, Epoch), u128>,
     ) -> Vec<Delta> {
-        self.with_digests(|table| table.correct(partition, bucket, records))
+        self.with_digests(|table| table.corrections(partition, bucket, records))
     }
 
     fn held(&self) -> Vec<(PartitionId, u8)> {
         self.with_digests(|table| table.held())
     }
 
-    fn filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16> {
-        self.with_digests(|table| table.filled(partition, keyspace, bucket))
+    fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16> {
+        self.with_digests(|table| table.first_filled(partition, keyspace, bucket))
     }
 
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
@@ -223,7 +227,7 @@ pub fn contribution(key: u64, row: &Row) -> u128 {
         at.copy_from_slice(&part.to_le_bytes());
     }
     bytes[56] = u8::from(row.tombstone);
-    let key = if row.past == 0 { key } else { xxh3_64_with_seed(&row.past.to_le_bytes(), key) };
+    let key = if row.superseded == 0 { key } else { xxh3_64_with_seed(&row.superseded.to_le_bytes(), key) };
     xxh3_128_with_seed(&bytes, key)
 }
 
@@ -238,9 +242,9 @@ pub fn key_hash(engine_key: &[u8]) -> u64 {
 pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after: &[Row], deltas: &mut Vec<Delta>) {
     let Some(place) = Place::of_engine_key(engine_key) else { return };
     let (key, first) = (key_hash(engine_key), deltas.len());
-    let mut add = |epoch: Epoch, sum: u128| match deltas[first..].iter_mut().find(|delta| delta.epoch == epoch) {
-        Some(delta) => delta.sum = delta.sum.wrapping_add(sum),
-        None => deltas.push(Delta { partition: place.partition, keyspace, bucket: place.bucket, epoch, sum }),
+    let mut add = |epoch: Epoch, digest: u128| match deltas[first..].iter_mut().find(|delta| delta.epoch == epoch) {
+        Some(delta) => delta.digest = delta.digest.wrapping_add(digest),
+        None => deltas.push(Delta { partition: place.partition, keyspace, bucket: place.bucket, epoch, digest }),
     };
     for row in before.iter().filter(|row| !after.contains(row)) {
         add(row.epoch, contribution(key, row).wrapping_neg());
@@ -252,13 +256,13 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
-pub fn root(sums: &[u128]) -> u128 {
+pub fn root(digests: &[u128]) -> u128 {
     // The bucket index need not be hashed in: a contribution depends on the key, which determines the bucket.
-    sums.iter().fold(0, |root, sum| root.wrapping_add(*sum))
+    digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 
 /// The digests of an empty partition.
 #[must_use]
-pub fn nothing() -> Sums {
+pub fn zeroed() -> BucketDigests {
     alloc::vec![0; BUCKETS as usize]
 }

@@ -18,16 +18,16 @@ const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
-pub struct Mints {
+pub struct DotAllocator {
     /// The lower bound of trusted counters. A record whose highest counter is below it may lack dots that this node
     /// allocated.
     trusted_from: AtomicU64,
 }
 
-impl Mints {
+impl DotAllocator {
     /// Notes that records were lost, dropped, or restored from other owners. Scrub and partition drops must call this
     /// before the next write.
-    pub fn lost(&self) {
+    pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }
 
@@ -74,48 +74,48 @@ mod tests {
         fn no_dot_is_allocated_twice(
             steps in prop::collection::vec((0u8..10, 1u64..4, any::<prop::sample::Index>()), 1..80),
         ) {
-            let (mints, mut clock, mut minted, mut known) = (Mints::default(), 100, Vec::new(), None);
+            let (dots, mut clock, mut allocated, mut known) = (DotAllocator::default(), 100, Vec::new(), None);
             for (what, pause, back_to) in steps {
                 clock += pause;
                 if what == 0 {
-                    mints.lost();
+                    dots.mark_lost();
                     // The record is restored from an owner that has only a prefix of the dots, possibly empty.
-                    let upto = back_to.index(minted.len() + 1);
-                    known = minted[..upto].iter().copied().max();
+                    let upto = back_to.index(allocated.len() + 1);
+                    known = allocated[..upto].iter().copied().max();
                     continue;
                 }
-                let counter = mints.next(known, clock).unwrap();
-                minted.push(counter);
+                let counter = dots.next(known, clock).unwrap();
+                allocated.push(counter);
                 known = known.max(Some(counter));
             }
-            let distinct: BTreeSet<u64> = minted.iter().copied().collect();
-            prop_assert_eq!(distinct.len(), minted.len(), "{:?}", minted);
+            let distinct: BTreeSet<u64> = allocated.iter().copied().collect();
+            prop_assert_eq!(distinct.len(), allocated.len(), "{:?}", allocated);
         }
     }
 
     #[test]
     fn dots_of_one_key_have_no_gaps_until_data_is_lost() {
-        let mints = Mints::default();
-        assert_eq!(mints.next(None, 1_000), Some(1_000));
-        assert_eq!(mints.next(Some(1_000), 2_000), Some(1_001));
-        mints.lost();
-        assert_eq!(mints.next(Some(1_000), 3_000), Some(3_000), "the record lost the allocated dot 1,001");
-        assert_eq!(mints.next(Some(3_000), 4_000), Some(3_001));
-        assert_eq!(mints.next(Some(1_001), 4_001), Some(4_001), "a record not written since the loss");
+        let dots = DotAllocator::default();
+        assert_eq!(dots.next(None, 1_000), Some(1_000));
+        assert_eq!(dots.next(Some(1_000), 2_000), Some(1_001));
+        dots.mark_lost();
+        assert_eq!(dots.next(Some(1_000), 3_000), Some(3_000), "the record lost the allocated dot 1,001");
+        assert_eq!(dots.next(Some(3_000), 4_000), Some(3_001));
+        assert_eq!(dots.next(Some(1_001), 4_001), Some(4_001), "a record not written since the loss");
     }
 
     #[test]
     fn the_actor_id_changes_after_a_data_loss() {
-        let (mints, me) = (Mints::default(), Incarnation(7));
-        assert_eq!((mints.next(None, 1_000), mints.actor(me)), (Some(1_000), me));
-        mints.lost();
-        assert_eq!((mints.next(Some(1_000), 3_000), mints.actor(me)), (Some(3_000), Incarnation(3_000)));
-        assert_eq!((mints.next(Some(3_000), 4_000), mints.actor(me)), (Some(3_001), Incarnation(3_000)));
+        let (dots, me) = (DotAllocator::default(), Incarnation(7));
+        assert_eq!((dots.next(None, 1_000), dots.actor(me)), (Some(1_000), me));
+        dots.mark_lost();
+        assert_eq!((dots.next(Some(1_000), 3_000), dots.actor(me)), (Some(3_000), Incarnation(3_000)));
+        assert_eq!((dots.next(Some(3_000), 4_000), dots.actor(me)), (Some(3_001), Incarnation(3_000)));
     }
 
     #[test]
     fn a_counter_at_or_above_the_clock_is_rejected() {
-        assert_eq!(Mints::default().next(Some(u64::MAX), 10), None);
-        assert_eq!(Mints::default().next(Some(10), 10), None);
+        assert_eq!(DotAllocator::default().next(Some(u64::MAX), 10), None);
+        assert_eq!(DotAllocator::default().next(Some(10), 10), None);
     }
 }

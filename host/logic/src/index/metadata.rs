@@ -5,7 +5,7 @@
 
 mod table;
 
-pub use table::{Fingerprint, OUTLINE_BYTES, OutlineTable};
+pub use table::{Fingerprint, META_BYTES, MetaTable};
 
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch};
@@ -31,7 +31,7 @@ pub struct Row {
     pub tombstone: bool,
     /// Hash of the record's superseded dots, or zero if there are none. It makes the digests of two owners differ when
     /// only their superseded dots differ.
-    pub past: u64,
+    pub superseded: u64,
 }
 
 impl Row {
@@ -45,28 +45,28 @@ impl Row {
             digest: version.digest,
             size: version.value_bytes() as u32,
             tombstone: version.is_tombstone(),
-            past: 0,
+            superseded: 0,
         }
     }
 }
 
 /// The metadata of a record: everything except its values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Outline {
+pub struct RecordMeta {
     /// One row for each version, ordered by dot.
     pub rows: Vec<Row>,
     /// The dots that the record's versions replaced.
-    pub past: Context,
+    pub superseded: Context,
     /// The hash of the whole record, as [`Record::digest`] returns it.
     pub digest: u64,
 }
 
-impl Outline {
+impl RecordMeta {
     #[must_use]
     pub fn of(record: &Record) -> Self {
-        let past = record.past();
-        let hash = if past.is_empty() { 0 } else { xxh3_64(&past.to_bytes()) };
-        let rows = record.versions().iter().map(|version| Row { past: hash, ..Row::of(version) }).collect();
-        Self { rows, past: past.clone(), digest: record.digest() }
+        let superseded = record.superseded();
+        let hash = if superseded.is_empty() { 0 } else { xxh3_64(&superseded.to_bytes()) };
+        let rows = record.versions().iter().map(|version| Row { superseded: hash, ..Row::of(version) }).collect();
+        Self { rows, superseded: superseded.clone(), digest: record.digest() }
     }
 }

@@ -27,12 +27,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const KEPT_MS: u64 = 600_000;
 
 /// An age, in milliseconds, that no receipt reaches at a steady write rate. An older receipt indicates a clock jump.
-const STRANGE_MS: u64 = 4 * KEPT_MS;
+const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
 
 /// The number of receipts that a commit checks for expiry, for each receipt that it adds.
-const LOOKS: usize = 4;
+const SCAN_FACTOR: usize = 4;
 
 /// Identifies an operation on every node: a hash of the request id, the key and the operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -102,18 +102,18 @@ pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreEr
 pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
-    let (mut looks, mut changes) = (LOOKS * (receipts.len() + 1), Vec::new());
+    let (mut budget, mut changes) = (SCAN_FACTOR * (receipts.len() + 1), Vec::new());
     // A read error is harmless: a later commit removes the expired receipts.
     let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
         match Receipt::decode(key, value) {
             Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
-            Some(old) if old.written.ms() > now_ms || old.written.ms() + STRANGE_MS < now_ms => {
+            Some(old) if old.written.ms() > now_ms || old.written.ms() + IMPLAUSIBLE_MS < now_ms => {
                 changes.push(Receipt { written: Hlc::from_ms(now_ms), ..old }.change());
             }
             _ => changes.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) }),
         }
-        looks -= 1;
-        if looks == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        budget -= 1;
+        if budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     changes.extend(receipts.iter().map(Receipt::change));
     changes

@@ -11,7 +11,7 @@
 //! Both are stored in [`Table::Digests`]. An index entry is committed in the same batch as its tombstone. The entry may
 //! outlive the tombstone, so a reader of the index must check the record.
 
-use crate::cluster::Mark;
+use crate::cluster::Watermark;
 use crate::index::metadata::Row;
 use crate::model::id::{Epoch, PartitionId};
 use crate::model::time::Hlc;
@@ -21,10 +21,10 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MARKS: u8 = 4;
-const NOTES: u8 = 5;
+const ENTRIES: u8 = 5;
 
 /// The key range of all purge marks: start inclusive, end exclusive.
-pub const MARKS_SPAN: (&[u8], &[u8]) = (&[MARKS], &[NOTES]);
+pub const MARKS_SPAN: (&[u8], &[u8]) = (&[MARKS], &[ENTRIES]);
 
 /// Returns the latest version of a record if it is a tombstone. Under last-write-wins, the other versions are
 /// irrelevant.
@@ -42,8 +42,8 @@ fn key(kind: u8, partition: PartitionId) -> Vec<u8> {
 
 /// The key of the index entry for a tombstone. `engine_key` is the key of the deleted record.
 #[must_use]
-pub fn note_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Bytes {
-    let mut key = key(NOTES, partition);
+pub fn entry_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Bytes {
+    let mut key = key(ENTRIES, partition);
     key.put_u64(epoch.0);
     key.put_slice(engine_key);
     key.into()
@@ -51,8 +51,8 @@ pub fn note_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Byte
 
 /// Decodes the key of an index entry into the tombstone's epoch and the record's engine key.
 #[must_use]
-pub fn read_note_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
-    if key.try_get_u8().ok()? != NOTES {
+pub fn read_entry_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
+    if key.try_get_u8().ok()? != ENTRIES {
         return None;
     }
     key.try_get_u16().ok()?;
@@ -62,19 +62,19 @@ pub fn read_note_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
 
 /// The key range of a partition's index entries, for all epochs up to and including `upto`.
 #[must_use]
-pub fn notes_span(partition: PartitionId, upto: Epoch) -> (Bytes, Bytes) {
-    (note_key(partition, Epoch(0), &[]), note_key(partition, Epoch(upto.0.saturating_add(1)), &[]))
+pub fn entries_span(partition: PartitionId, upto: Epoch) -> (Bytes, Bytes) {
+    (entry_key(partition, Epoch(0), &[]), entry_key(partition, Epoch(upto.0.saturating_add(1)), &[]))
 }
 
 /// The change that adds a tombstone to the index. It belongs in the batch that writes the tombstone.
 #[must_use]
-pub fn note(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Change {
-    Change::Put { table: Table::Digests, key: note_key(partition, epoch, engine_key), value: Bytes::new() }
+pub fn index_entry(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Change {
+    Change::Put { table: Table::Digests, key: entry_key(partition, epoch, engine_key), value: Bytes::new() }
 }
 
 /// The change that stores a purge mark: the partition's tombstones are purged up to this watermark.
 #[must_use]
-pub fn mark(partition: PartitionId, mark: Mark) -> Change {
+pub fn mark(partition: PartitionId, mark: Watermark) -> Change {
     let key = key(MARKS, partition);
     let mut value = Vec::with_capacity(24);
     value.put_u64(mark.epoch.0);
@@ -85,9 +85,9 @@ pub fn mark(partition: PartitionId, mark: Mark) -> Change {
 
 /// Decodes a purge mark. Returns `None` if the bytes are damaged or are not a purge mark.
 #[must_use]
-pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Mark)> {
+pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark)> {
     let hash = xxh3_64_with_seed(value.get(..16)?, xxh3_64_with_seed(key, 0));
-    let mark = Mark { epoch: Epoch(value.try_get_u64().ok()?), clock: Hlc(value.try_get_u64().ok()?) };
+    let mark = Watermark { epoch: Epoch(value.try_get_u64().ok()?), clock: Hlc(value.try_get_u64().ok()?) };
     let mut at = key;
     let known = key.len() == 3 && value.len() == 8 && at.get_u8() == MARKS && value.get_u64() == hash;
     known.then(|| (PartitionId(at.get_u16()), mark))
@@ -107,20 +107,20 @@ mod tests {
     proptest! {
         #[test]
         fn an_index_key_round_trips_and_is_within_its_range(p: u16, epoch in 0..u64::MAX - 1, key: Vec<u8>) {
-            let note = note_key(PartitionId(p), Epoch(epoch), &key);
-            prop_assert_eq!(read_note_key(&note), Some((Epoch(epoch), &key[..])));
-            let (start, end) = notes_span(PartitionId(p), Epoch(epoch));
-            prop_assert!(start <= note && note < end);
-            let before = notes_span(PartitionId(p), Epoch(epoch.saturating_sub(1))).1;
-            prop_assert!(epoch == 0 || note >= before);
+            let entry = entry_key(PartitionId(p), Epoch(epoch), &key);
+            prop_assert_eq!(read_entry_key(&entry), Some((Epoch(epoch), &key[..])));
+            let (start, end) = entries_span(PartitionId(p), Epoch(epoch));
+            prop_assert!(start <= entry && entry < end);
+            let before = entries_span(PartitionId(p), Epoch(epoch.saturating_sub(1))).1;
+            prop_assert!(epoch == 0 || entry >= before);
         }
 
         #[test]
         fn a_mark_round_trips_and_damage_is_detected(p: u16, epoch: u64, clock: u64, at in 0usize..24, bit in 0u8..8)
         {
-            let said = Mark { epoch: Epoch(epoch), clock: Hlc(clock) };
-            let Change::Put { key, value, .. } = mark(PartitionId(p), said) else { panic!("a mark is put") };
-            prop_assert_eq!(read_mark(&key, &value), Some((PartitionId(p), said)));
+            let watermark = Watermark { epoch: Epoch(epoch), clock: Hlc(clock) };
+            let Change::Put { key, value, .. } = mark(PartitionId(p), watermark) else { panic!("a mark is put") };
+            prop_assert_eq!(read_mark(&key, &value), Some((PartitionId(p), watermark)));
             let mut damaged = value.to_vec();
             damaged[at] ^= 1 << bit;
             prop_assert_eq!(read_mark(&key, &damaged), None);
@@ -128,7 +128,7 @@ mod tests {
 
         #[test]
         fn decoding_garbage_does_not_panic(key: Vec<u8>, value: Vec<u8>) {
-            let _ = (read_note_key(&key), read_mark(&key, &value));
+            let _ = (read_entry_key(&key), read_mark(&key, &value));
         }
     }
 }

@@ -30,7 +30,7 @@ impl Span {
     }
 
     /// Whether `next` overlaps this span or directly follows it. `next` must not sort before this span.
-    fn meets(&self, next: &Self) -> bool {
+    fn adjoins(&self, next: &Self) -> bool {
         self.actor() == next.actor() && next.first <= self.last.saturating_add(1)
     }
 }
@@ -80,11 +80,11 @@ impl Context {
     /// Whether the context contains `dot`.
     #[must_use]
     pub fn covers(&self, dot: Dot) -> bool {
-        self.spans_around(&Span::from(dot))
+        self.covers_span(&Span::from(dot))
     }
 
     /// Whether the context contains every dot of `inner`.
-    fn spans_around(&self, inner: &Span) -> bool {
+    fn covers_span(&self, inner: &Span) -> bool {
         let at = self.spans.partition_point(|s| (s.actor(), s.first) <= (inner.actor(), inner.first));
         let before = at.checked_sub(1).map(|at| self.spans[at]);
         before.is_some_and(|s| s.actor() == inner.actor() && inner.last <= s.last)
@@ -93,7 +93,7 @@ impl Context {
     /// Whether the context is a superset of `other`.
     #[must_use]
     pub fn includes(&self, other: &Self) -> bool {
-        other.spans.iter().all(|span| self.spans_around(span))
+        other.spans.iter().all(|span| self.covers_span(span))
     }
 
     /// The highest counter that the context has for an actor.
@@ -109,7 +109,7 @@ impl Context {
             let span = Span::from(dot);
             let at = self.spans.partition_point(|s| *s < span);
             self.spans.insert(at, span);
-            self.close_gaps();
+            self.coalesce();
         }
     }
 
@@ -120,14 +120,14 @@ impl Context {
         }
         self.spans.extend_from_slice(&other.spans);
         self.spans.sort_unstable();
-        self.close_gaps();
+        self.coalesce();
         true
     }
 
     /// Merges spans that touch or overlap. The spans must be sorted.
-    fn close_gaps(&mut self) {
+    fn coalesce(&mut self) {
         self.spans.dedup_by(|next, before| {
-            let meets = before.meets(next);
+            let meets = before.adjoins(next);
             if meets {
                 before.last = before.last.max(next.last);
             }
@@ -166,7 +166,7 @@ impl Context {
             let first = get_varint(bytes)?;
             let last = first.checked_add(get_varint(bytes)?).ok_or(MalformedContext)?;
             let span = Span { node, incarnation, first, last };
-            if spans.last().is_some_and(|before| *before >= span || before.meets(&span)) {
+            if spans.last().is_some_and(|before| *before >= span || before.adjoins(&span)) {
                 return Err(MalformedContext);
             }
             spans.push(span);
@@ -195,7 +195,7 @@ impl FromIterator<Span> for Context {
         let mut spans: Vec<Span> = spans.into_iter().filter(|span| span.first <= span.last).collect();
         spans.sort_unstable();
         let mut context = Self { spans };
-        context.close_gaps();
+        context.coalesce();
         context
     }
 }

@@ -115,7 +115,7 @@ pub struct Limits {
 impl Limits {
     /// How long a write that one owner has acknowledged may still be in flight to the other owners, in microseconds.
     #[must_use]
-    pub const fn under_way_us(&self) -> u64 {
+    pub const fn in_flight_us(&self) -> u64 {
         (self.deadline_max_ms + self.sync_answer_ms) * 1_000
     }
 }

@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The format byte of a record without superseded dots.
 pub const FORMAT: u8 = 1;
 /// The format byte of a record with superseded dots.
-pub const FORMAT_WITH_PAST: u8 = 2;
+pub const FORMAT_CAUSAL: u8 = 2;
 
 const FLAG_TOMBSTONE: u8 = 1;
 
@@ -43,7 +43,7 @@ pub struct Record {
     /// Sorted by dot, without duplicate dots.
     versions: Vec<Version>,
     /// The dots of superseded versions. Disjoint from the dots of `versions`, and empty outside causal keyspaces.
-    past: Context,
+    superseded: Context,
 }
 
 impl From<MalformedContext> for DecodeError {
@@ -70,29 +70,29 @@ impl Record {
     /// Creates a record with a single version.
     #[must_use]
     pub fn of(version: Version) -> Self {
-        Self { versions: alloc::vec![version], past: Context::default() }
+        Self { versions: alloc::vec![version], superseded: Context::default() }
     }
 
     /// Adds dots to the record's superseded set, and drops the versions with those dots.
     #[must_use]
-    pub fn with_past(mut self, past: &Context) -> Self {
-        if self.past.unite(past) {
-            self.versions.retain(|version| !self.past.covers(version.dot));
+    pub fn with_superseded(mut self, superseded: &Context) -> Self {
+        if self.superseded.unite(superseded) {
+            self.versions.retain(|version| !self.superseded.covers(version.dot));
         }
         self
     }
 
     /// The dots of the versions that were superseded.
     #[must_use]
-    pub fn past(&self) -> &Context {
-        &self.past
+    pub fn superseded(&self) -> &Context {
+        &self.superseded
     }
 
     /// The causal context of a read of this record: the superseded dots and the dots of the versions.
     #[must_use]
     pub fn context(&self) -> Context {
         let mut context: Context = self.versions.iter().map(|version| version.dot).collect();
-        context.unite(&self.past);
+        context.unite(&self.superseded);
         context
     }
 
@@ -100,8 +100,8 @@ impl Record {
     /// versions.
     pub fn merge(&mut self, other: Self) {
         other.versions.into_iter().for_each(|version| self.insert(version));
-        self.past.unite(&other.past);
-        self.versions.retain(|version| !self.past.covers(version.dot));
+        self.superseded.unite(&other.superseded);
+        self.versions.retain(|version| !self.superseded.covers(version.dot));
     }
 
     /// The versions, ordered by dot.
@@ -118,13 +118,13 @@ impl Record {
     /// Splits the record into its versions and its superseded dots.
     #[must_use]
     pub fn into_parts(self) -> (Vec<Version>, Context) {
-        (self.versions, self.past)
+        (self.versions, self.superseded)
     }
 
     /// Whether the key was never written, or was purged completely.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.versions.is_empty() && self.past.is_empty()
+        self.versions.is_empty() && self.superseded.is_empty()
     }
 
     /// Whether the record has a version with the dot and the timestamp of `version`.
@@ -154,7 +154,7 @@ impl Record {
         self.versions.swap(0, row);
         let dropped = self.versions.drain(1..);
         if causal {
-            dropped.for_each(|version| self.past.add(version.dot));
+            dropped.for_each(|version| self.superseded.add(version.dot));
         }
     }
 
@@ -165,7 +165,7 @@ impl Record {
     }
 
     fn encode_meta(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + 56 * self.versions.len() + self.past.bytes());
+        let mut out = Vec::with_capacity(4 + 56 * self.versions.len() + self.superseded.bytes());
         put_varint(&mut out, self.versions.len() as u64);
         for v in &self.versions {
             put_varint(&mut out, v.dot.node.0);
@@ -178,8 +178,8 @@ impl Record {
             out.put_u64_le(v.digest);
             put_varint(&mut out, v.value_bytes() as u64);
         }
-        if !self.past.is_empty() {
-            self.past.encode(&mut out);
+        if !self.superseded.is_empty() {
+            self.superseded.encode(&mut out);
         }
         out
     }
@@ -190,7 +190,7 @@ impl Record {
         let meta = self.encode_meta();
         let values: usize = self.versions.iter().map(Version::value_bytes).sum();
         let mut out = Vec::with_capacity(16 + meta.len() + values);
-        out.put_u8(if self.past.is_empty() { FORMAT } else { FORMAT_WITH_PAST });
+        out.put_u8(if self.superseded.is_empty() { FORMAT } else { FORMAT_CAUSAL });
         put_varint(&mut out, meta.len() as u64);
         out.put_slice(&meta);
         out.put_u32_le(checksum(&meta));
@@ -213,9 +213,9 @@ impl Record {
         let format = at.get_u8();
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
-            FORMAT | FORMAT_WITH_PAST => body(format),
+            FORMAT | FORMAT_CAUSAL => body(format),
             // The body is valid in a known format, so the format byte itself is corrupt.
-            _ if body(FORMAT).or_else(|_| body(FORMAT_WITH_PAST)).is_ok() => Err(DecodeError::Damaged),
+            _ if body(FORMAT).or_else(|_| body(FORMAT_CAUSAL)).is_ok() => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),
         }
@@ -239,13 +239,13 @@ impl Record {
             }
             versions.push(version);
         }
-        let past = if format == FORMAT_WITH_PAST { Context::decode(&mut meta)? } else { Context::default() };
+        let superseded = if format == FORMAT_CAUSAL { Context::decode(&mut meta)? } else { Context::default() };
         let contradicts =
-            past.is_empty() == (format == FORMAT_WITH_PAST) || versions.iter().any(|v| past.covers(v.dot));
+            superseded.is_empty() == (format == FORMAT_CAUSAL) || versions.iter().any(|v| superseded.covers(v.dot));
         if contradicts || meta.has_remaining() || at.has_remaining() {
             return Err(DecodeError::Malformed);
         }
-        Ok(Self { versions, past })
+        Ok(Self { versions, superseded })
     }
 }
 
@@ -301,14 +301,14 @@ mod tests {
     }
 
     fn record() -> impl Strategy<Value = Record> {
-        let past = prop::option::of(prop::collection::vec((any::<u64>(), any::<u64>(), any::<u64>()), 1..5));
-        (prop::collection::vec(version(), 0..5), past).prop_map(|(versions, past)| {
+        let superseded = prop::option::of(prop::collection::vec((any::<u64>(), any::<u64>(), any::<u64>()), 1..5));
+        (prop::collection::vec(version(), 0..5), superseded).prop_map(|(versions, superseded)| {
             let mut record = Record::default();
             for version in versions {
                 record.insert(version);
             }
             let dot = |(n, i, counter)| Dot { node: NodeId(n), incarnation: Incarnation(i), counter };
-            record.with_past(&past.unwrap_or_default().into_iter().map(dot).collect())
+            record.with_superseded(&superseded.unwrap_or_default().into_iter().map(dot).collect())
         })
     }
 
@@ -325,9 +325,9 @@ mod tests {
         let mut contexts: Vec<Context> = Vec::new();
         let mut records = Vec::new();
         for (i, seen) in seen.iter().enumerate() {
-            let mut past = Context::default();
-            seen.iter().filter(|_| i > 0).for_each(|at| _ = past.unite(&contexts[at.index(i)]));
-            let record = Record::of(version(i as u64)).with_past(&past);
+            let mut superseded = Context::default();
+            seen.iter().filter(|_| i > 0).for_each(|at| _ = superseded.unite(&contexts[at.index(i)]));
+            let record = Record::of(version(i as u64)).with_superseded(&superseded);
             contexts.push(record.context());
             records.push(record);
         }
@@ -350,7 +350,7 @@ mod tests {
 
         #[test]
         fn a_corrupt_format_byte_is_not_mistaken_for_a_future_format(record in record(), format: u8) {
-            prop_assume!(format != FORMAT && format != FORMAT_WITH_PAST);
+            prop_assume!(format != FORMAT && format != FORMAT_CAUSAL);
             let mut bytes = record.encode().to_vec();
             bytes[0] = format;
             prop_assert_eq!(Record::decode(&bytes.into()), Err(DecodeError::Damaged));
@@ -379,7 +379,7 @@ mod tests {
             let writes = causal(&seen);
             let mut whole = Record::default();
             writes.iter().for_each(|write| whole.merge(write.clone()));
-            let lives = |v: &&Version| !writes.iter().any(|write| write.past().covers(v.dot));
+            let lives = |v: &&Version| !writes.iter().any(|write| write.superseded().covers(v.dot));
             let expected: Vec<Version> = writes.iter().flat_map(Record::versions).filter(lives).cloned().collect();
             let mut left = whole.versions().to_vec();
             left.sort_by_key(|v| v.written);
@@ -391,7 +391,7 @@ mod tests {
                 // Like read repair and anti-entropy, send each version separately with all superseded dots of the
                 // record.
                 for version in given.versions() {
-                    places[to].merge(Record::of(version.clone()).with_past(given.past()));
+                    places[to].merge(Record::of(version.clone()).with_superseded(given.superseded()));
                 }
             }
             for place in places.into_iter().rev() {
@@ -439,7 +439,7 @@ mod tests {
     fn format_2_stays_compatible() {
         let dots = [(3, 2, 280), (3, 2, 281), (3, 2, 299), (4, 1, 7)];
         let dot = |(n, i, counter)| Dot { node: NodeId(n), incarnation: Incarnation(i), counter };
-        let record = v1().with_past(&dots.map(dot).into_iter().collect());
+        let record = v1().with_superseded(&dots.map(dot).into_iter().collect());
         assert_eq!(record.encode(), V2);
         assert_eq!(Record::decode(&Bytes::from_static(V2)), Ok(record));
     }
@@ -447,7 +447,7 @@ mod tests {
     #[test]
     fn a_record_that_supersedes_its_own_version_is_malformed() {
         let mut record = v1();
-        record.past.add(record.versions[0].dot);
+        record.superseded.add(record.versions[0].dot);
         assert_eq!(Record::decode(&record.encode()), Err(DecodeError::Malformed));
     }
 

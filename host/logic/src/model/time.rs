@@ -100,12 +100,12 @@ impl Clock {
     /// Advances the clock to another node's timestamp, unless that is more than `ahead_max_ms` ahead of the wall clock.
     pub fn observe(&mut self, seen: Hlc, now: Now, ahead_max_ms: u64) {
         if seen.ms().saturating_sub(now.wall_ms) <= ahead_max_ms {
-            self.rise(seen);
+            self.advance_to(seen);
         }
     }
 
     /// Advances the clock, so that all further timestamps are greater than `above`.
-    pub fn rise(&mut self, above: Hlc) {
+    pub fn advance_to(&mut self, above: Hlc) {
         self.latest = self.latest.max(above);
     }
 
@@ -132,10 +132,10 @@ mod tests {
             let mut clock = Clock::default();
             let mut last = Hlc::ZERO;
             for wall in walls {
-                let stamp = clock.tick(at(wall));
-                prop_assert!(stamp > last);
-                prop_assert!(stamp >= Hlc::from_ms(wall));
-                last = stamp;
+                let timestamp = clock.tick(at(wall));
+                prop_assert!(timestamp > last);
+                prop_assert!(timestamp >= Hlc::from_ms(wall));
+                last = timestamp;
             }
         }
 

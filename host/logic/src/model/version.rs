@@ -26,7 +26,7 @@ pub struct Version {
 /// A version's position in the last-write-wins order. The fields are compared in this order: `written`, `tombstone`,
 /// `node`, `digest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stamp {
+pub struct Timestamp {
     pub written: Hlc,
     /// The coordinator of the write. As the second tie-breaker, the higher node id wins.
     pub node: NodeId,
@@ -36,14 +36,14 @@ pub struct Stamp {
     pub digest: u64,
 }
 
-impl Ord for Stamp {
+impl Ord for Timestamp {
     fn cmp(&self, other: &Self) -> Ordering {
         let key = |s: &Self| (s.written, s.tombstone, s.node, s.digest);
         key(self).cmp(&key(other))
     }
 }
 
-impl PartialOrd for Stamp {
+impl PartialOrd for Timestamp {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -78,14 +78,14 @@ impl Version {
         let about = [written.0, epoch.0, expires_ms, digest].map(u64::to_le_bytes).concat();
         let dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: xxh3_64(&about).max(1) };
         let merged = Self { dot, written, epoch, expires_ms, digest, value: Some(value) };
-        let is_it = |version: &&Self| Self { dot, ..(*version).clone() } == merged;
-        all.iter().filter(is_it).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
+        let equals_merged = |version: &&Self| Self { dot, ..(*version).clone() } == merged;
+        all.iter().filter(equals_merged).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
     }
 
     /// The position of this version in the strict total order of all writes of its key.
     #[must_use]
-    pub fn stamp(&self) -> Stamp {
-        Stamp { written: self.written, node: self.dot.node, tombstone: self.is_tombstone(), digest: self.digest }
+    pub fn timestamp(&self) -> Timestamp {
+        Timestamp { written: self.written, node: self.dot.node, tombstone: self.is_tombstone(), digest: self.digest }
     }
 
     #[must_use]

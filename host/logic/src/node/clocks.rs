@@ -4,25 +4,25 @@
 //! after they were set back.
 
 use super::{Node, Peer};
-use crate::cluster::{Member, Standing};
+use crate::cluster::{Member, MemberState};
 use crate::model::id::NodeId;
 use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
 
 /// The node id modulo this number is added to a timestamp, so that concurrent coordinators pick different ones.
-const TURNS: u64 = 16;
+const NODE_SLOTS: u64 = 16;
 /// How many distinct timestamps one node can issue above a given one, within a millisecond.
-const PER_MS: u64 = (1 << 16) / TURNS;
+const PER_MS: u64 = (1 << 16) / NODE_SLOTS;
 
 impl Peer {
     /// The peer's wall clock minus this node's, in milliseconds. It is extrapolated from the last frame, so a jump of
     /// the local clock shows at once.
     fn clock_offset_now(&self, now: Now) -> Option<i64> {
-        self.heard.map(|ours| self.clock_offset_ms - (leap(now) - ours))
+        self.clock_base_ms.map(|ours| self.clock_offset_ms - (clock_base_ms(now) - ours))
     }
 }
 
 /// The wall clock minus the monotonic clock, in milliseconds. It changes only when the wall clock is set.
-const fn leap(now: Now) -> i64 {
+const fn clock_base_ms(now: Now) -> i64 {
     now.wall_ms as i64 - (now.mono_us / 1_000) as i64
 }
 
@@ -31,10 +31,10 @@ impl Node {
     ///
     /// If the peer's wall clock is too far ahead, its hybrid clock is followed only within the allowed offset.
     /// Otherwise one wrong clock would move the timestamps of the whole cluster into the future.
-    pub(crate) fn clock_of(&mut self, now: Now, from: NodeId, clock: Clocks) {
+    pub(crate) fn observe_clock(&mut self, now: Now, from: NodeId, clock: Clocks) {
         let peer = self.peers.entry(from).or_default();
         peer.clock_offset_ms = clock.wall_ms as i64 - now.wall_ms as i64;
-        peer.heard = Some(leap(now));
+        peer.clock_base_ms = Some(clock_base_ms(now));
         peer.may_have_restarted = false;
         let ahead_max_ms = if self.is_ahead(now, from) { self.limits.clock_offset_max_ms } else { AHEAD_MAX_MS };
         self.clock.observe(clock.hybrid, now, ahead_max_ms);
@@ -63,25 +63,25 @@ impl Node {
     pub fn clock_off(&self, now: Now) -> Option<i64> {
         let max = self.limits.clock_offset_max_ms as i64;
         // Counts the peers with a known clock and those beyond the limit, and finds the largest offset.
-        let tally = |(heard, off, worst): (usize, usize, i64), offset_ms: i64| {
+        let tally = |(known, off, worst): (usize, usize, i64), offset_ms: i64| {
             let worst = if offset_ms.abs() >= worst.abs() { offset_ms } else { worst };
-            (heard + 1, off + usize::from(offset_ms.abs() > max), worst)
+            (known + 1, off + usize::from(offset_ms.abs() > max), worst)
         };
         let of = |linked: bool| {
             let peers = self.peers.values().filter(|peer| peer.linked || !linked);
             peers.filter_map(|peer| peer.clock_offset_now(now)).fold((0, 0, 0), tally)
         };
         // Without any linked peer, use the last known clocks of all peers.
-        let (heard, off, worst) = Some(of(true)).filter(|(heard, ..)| *heard > 0).unwrap_or_else(|| of(false));
-        (off * 2 > heard).then_some(-worst)
+        let (known, off, worst) = Some(of(true)).filter(|(known, ..)| *known > 0).unwrap_or_else(|| of(false));
+        (off * 2 > known).then_some(-worst)
     }
 
     /// Issues the timestamp of a new write. It is greater than `above`.
-    pub(crate) fn stamp(&mut self, now: Now, above: Hlc) -> Hlc {
+    pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
         // Tombstone GC relies on no new timestamp being below this bound, however far ahead the bound is.
-        self.clock.rise(self.promised());
+        self.clock.advance_to(self.promised_clock());
         // Nodes that write above the same timestamp at the same time get different timestamps, so one write wins.
-        let above = Hlc(above.0.saturating_add(self.me.0 % TURNS));
+        let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
         // Ignore a skewed wall clock. It may have been set after the write passed its checks.
         let wall_ms = if self.clock_off(now).is_none() { now.wall_ms } else { 0 };
@@ -91,14 +91,14 @@ impl Node {
         }
         // `above` is too far ahead for the clock to follow, and affects only this key. Add a serial number: versions of
         // two keys can share a dot, and then only the timestamp distinguishes their hints.
-        Hlc(above.0.saturating_add(1 + TURNS * (self.serial.take() % PER_MS)))
+        Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 
     /// Whether this node has received a peer's clock, or no other member is up. Until then it cannot check its own
     /// clock.
     #[must_use]
-    pub fn hears_clocks(&self) -> bool {
-        let others = |(node, member): (&NodeId, &Member)| *node != self.me && member.standing == Standing::Up;
-        !self.state.members.iter().any(others) || self.peers.values().any(|peer| peer.heard.is_some())
+    pub fn can_check_clock(&self) -> bool {
+        let others = |(node, member): (&NodeId, &Member)| *node != self.me && member.state == MemberState::Up;
+        !self.state.members.iter().any(others) || self.peers.values().any(|peer| peer.clock_base_ms.is_some())
     }
 }

@@ -11,7 +11,7 @@
 mod delivery;
 mod sloppy;
 
-use super::requests::linger::After;
+use super::requests::linger::Ending;
 use super::{HintDropped, Kind, Node, Op, Step};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::time::MonoUs;
@@ -45,12 +45,12 @@ enum Phase {
     /// A window of hints is in flight.
     Sent,
     /// The owner has left the cluster, and the store removes its hints.
-    Forgetting,
+    Removing,
 }
 
 /// The part of a hint that stays in memory while the hint is being stored or delivered.
 #[derive(Clone, Copy, Debug)]
-struct Kept {
+struct HintMeta {
     id: HintId,
     bytes: u64,
     /// The hint counted towards a sloppy quorum.
@@ -59,9 +59,9 @@ struct Kept {
 
 /// The write that waits until a hint is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum KeepFor {
+pub(crate) enum HintWaiter {
     /// No write waits. The hint is dropped if it cannot be stored.
-    Nobody,
+    None,
     /// A write that this node coordinates. This node is also its fallback node.
     Own(Tag),
     /// A write that a peer coordinates. This node is its fallback node.
@@ -70,17 +70,17 @@ pub(crate) enum KeepFor {
 
 /// The delivery state of the hints for one owner.
 #[derive(Debug, Default)]
-struct Debt {
-    owed: HintCount,
+struct HintQueue {
+    pending: HintCount,
     phase: Phase,
     /// In `Idle`, when to continue. In `Sent`, when to stop waiting for answers.
     at: MonoUs,
     /// The cursor of the current pass: the last hint that was loaded.
     after: Option<HintId>,
     /// The hints in flight.
-    sent: BTreeMap<Tag, Kept>,
+    sent: BTreeMap<Tag, HintMeta>,
     /// Hints that were delivered or dropped, and must still be removed from the store.
-    settled: Vec<Kept>,
+    finished: Vec<HintMeta>,
     /// A hint of this window was refused or lost. Delivery pauses, and another pass follows.
     pause: bool,
     /// The number of unfinished jobs that add or remove hints.
@@ -95,32 +95,32 @@ struct Debt {
 
 /// The purpose of a hint job.
 #[derive(Debug)]
-enum For {
+enum HintJobFor {
     Count,
-    Keep(Kept, KeepFor),
+    Keep(HintMeta, HintWaiter),
     Load(NodeId),
-    Drop(NodeId, Vec<Kept>),
+    Drop(NodeId, Vec<HintMeta>),
     Forget(NodeId),
 }
 
 /// The progress of counting, at startup, the hints that are already in the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Counted {
+enum CountState {
     #[default]
-    No,
-    Asked,
+    NotStarted,
+    Running,
     /// Counting failed, and is retried at this time.
-    Again(MonoUs),
-    Yes,
+    RetryAt(MonoUs),
+    Done,
 }
 
 /// The in-memory state of hinted handoff.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    debts: BTreeMap<NodeId, Debt>,
+    queues: BTreeMap<NodeId, HintQueue>,
     bytes: u64,
-    counted: Counted,
-    jobs: BTreeMap<JobId, For>,
+    count_state: CountState,
+    jobs: BTreeMap<JobId, HintJobFor>,
     /// For each hint in flight: the owner that it was stored for, and its receiver. They differ if that owner has lost
     /// the partition.
     tags: BTreeMap<Tag, (NodeId, NodeId)>,
@@ -128,14 +128,14 @@ pub(crate) struct Hints {
 }
 
 impl Hints {
-    fn next_wake(&self, is_payable: impl Fn(NodeId, &HintCount) -> bool) -> Option<MonoUs> {
-        let due = |(owner, debt): (&NodeId, &Debt)| match debt.phase {
-            Phase::Idle => is_payable(*owner, &debt.owed).then_some(debt.at),
-            Phase::Sent => Some(debt.at),
-            Phase::Loading | Phase::Forgetting => None,
+    fn next_wake(&self, is_deliverable: impl Fn(NodeId, &HintCount) -> bool) -> Option<MonoUs> {
+        let due = |(owner, queue): (&NodeId, &HintQueue)| match queue.phase {
+            Phase::Idle => is_deliverable(*owner, &queue.pending).then_some(queue.at),
+            Phase::Sent => Some(queue.at),
+            Phase::Loading | Phase::Removing => None,
         };
-        let count = if let Counted::Again(at) = self.counted { Some(at) } else { None };
-        self.debts.iter().filter_map(due).chain(count).min()
+        let count = if let CountState::RetryAt(at) = self.count_state { Some(at) } else { None };
+        self.queues.iter().filter_map(due).chain(count).min()
     }
 
     /// The number of unfinished hint jobs.
@@ -144,12 +144,12 @@ impl Hints {
     }
 
     /// Subtracts a hint from the counts.
-    fn forget(&mut self, owner: NodeId, Kept { bytes, counted, .. }: Kept) {
-        let Some(debt) = self.debts.get_mut(&owner) else { return };
-        debt.owed.count = debt.owed.count.saturating_sub(1);
-        debt.owed.counted = debt.owed.counted.saturating_sub(u64::from(counted)).min(debt.owed.count);
-        let bytes = if debt.owed.count == 0 { debt.owed.bytes } else { bytes.min(debt.owed.bytes) };
-        debt.owed.bytes -= bytes;
+    fn forget(&mut self, owner: NodeId, HintMeta { bytes, counted, .. }: HintMeta) {
+        let Some(queue) = self.queues.get_mut(&owner) else { return };
+        queue.pending.count = queue.pending.count.saturating_sub(1);
+        queue.pending.counted = queue.pending.counted.saturating_sub(u64::from(counted)).min(queue.pending.count);
+        let bytes = if queue.pending.count == 0 { queue.pending.bytes } else { bytes.min(queue.pending.bytes) };
+        queue.pending.bytes -= bytes;
         self.bytes -= bytes;
     }
 }
@@ -157,7 +157,11 @@ impl Hints {
 impl Node {
     /// The number and size of the pending hints for each owner, for status output.
     pub fn hints(&self) -> impl Iterator<Item = (NodeId, HintCount)> + '_ {
-        self.hints.debts.iter().filter(|(_, debt)| debt.owed.count > 0).map(|(owner, debt)| (*owner, debt.owed))
+        self.hints
+            .queues
+            .iter()
+            .filter(|(_, queue)| queue.pending.count > 0)
+            .map(|(owner, queue)| (*owner, queue.pending))
     }
 
     /// Returns the partitions whose hints were dropped since the last call.
@@ -176,179 +180,188 @@ impl Node {
     }
 
     fn hint_dropped(&mut self, id: &HintId, why: HintDropped) {
-        self.figures.hints_dropped[why as usize] += 1;
+        self.stats.hints_dropped[why as usize] += 1;
         self.note_needs_sync((id.owner, id.partition, id.epoch));
     }
 
-    fn hint_job(&mut self, step: &mut Step<'_>, whose: For, work: HintWork) {
+    fn hint_job(&mut self, step: &mut Step<'_>, purpose: HintJobFor, work: HintWork) {
         let job = self.serial.job();
-        self.hints.jobs.insert(job, whose);
+        self.hints.jobs.insert(job, purpose);
         step.out.push(Effect::Disk(Job::Hint(HintJob { job, work })));
     }
 
     /// Stores hints for a finished write: one for each owner that neither acknowledged it nor refused it permanently.
-    pub(crate) fn owe(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
+    pub(crate) fn create_hints(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         // A write that failed without any acknowledgement leaves no hints. After a timeout it does: its outcome is
         // unknown.
-        let unacked = op.holders() == 0 && after != After::Deadline;
-        if unacked || op.is_nameless() || op.owed().next().is_none() {
+        let unacked = op.holders() == 0 && ending != Ending::Deadline;
+        if unacked || op.lacks_dot() || op.owners_needing_hints().next().is_none() {
             return;
         }
-        let (key, version, past) = (op.key.clone(), op.version.clone(), op.past.clone());
+        let (key, version, superseded) = (op.key.clone(), op.version.clone(), op.superseded.clone());
         // An unanswered local write will still complete, so it needs no hint.
         let still = op.unanswered().any(|o| o == self.me);
         // A removed member gets no hint, because the removal of its hints may already have run.
-        let takes = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
-        let owed: Vec<NodeId> = op.owed().filter(takes).collect();
-        for owner in owed {
+        let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
+        let missing: Vec<NodeId> = op.owners_needing_hints().filter(needs_hint).collect();
+        for owner in missing {
             let id = self.hint_id(owner, &key, &version);
-            let hint = Hint { id, key: key.clone(), version: version.clone(), past: past.clone(), counted: false };
+            let hint =
+                Hint { id, key: key.clone(), version: version.clone(), superseded: superseded.clone(), counted: false };
             if owner == self.me {
                 self.hint_dropped(&id, HintDropped::Store);
-            } else if self.keep_hint(step, hint, Durability::Os, KeepFor::Nobody).is_err() {
-                self.hint_dropped(&id, HintDropped::NoRoom);
+            } else if self.store_hint(step, hint, Durability::Os, HintWaiter::None).is_err() {
+                self.hint_dropped(&id, HintDropped::NoSpace);
             }
         }
     }
 
     /// Starts the job that stores a hint. Fails if the hints or their jobs have reached their limit.
-    pub(crate) fn keep_hint(
+    pub(crate) fn store_hint(
         &mut self,
         step: &mut Step<'_>,
         hint: Hint,
         durability: Durability,
-        whose: KeepFor,
+        waiter: HintWaiter,
     ) -> Result<(), Refused> {
         let Hint { id, counted, .. } = hint;
-        let kept = Kept { id, bytes: hint.bytes(), counted };
+        let kept = HintMeta { id, bytes: hint.bytes(), counted };
         let total = self.hints.bytes + kept.bytes;
         let (max, of_one_max) = (self.limits.hint_bytes_max, self.limits.hint_bytes_per_owner_max);
-        let owed_bytes = self.hints.debts.get(&id.owner).map_or(0, |debt| debt.owed.bytes);
-        if owed_bytes + kept.bytes > of_one_max || total > max {
+        let pending_bytes = self.hints.queues.get(&id.owner).map_or(0, |queue| queue.pending.bytes);
+        if pending_bytes + kept.bytes > of_one_max || total > max {
             return Err(Refused::HintsFull);
         }
         if self.hints.jobs.len() >= self.limits.disk_jobs_max {
             return Err(Refused::Busy);
         }
-        let debt = self.hints.debts.entry(id.owner).or_default();
-        if debt.owed.count == 0 {
-            debt.owed.oldest = id.written;
-            debt.at = debt.at.max(step.now.mono_us + self.limits.hint_retry_ms * 1_000);
+        let queue = self.hints.queues.entry(id.owner).or_default();
+        if queue.pending.count == 0 {
+            queue.pending.oldest = id.written;
+            queue.at = queue.at.max(step.now.mono_us + self.limits.hint_retry_ms * 1_000);
         }
-        debt.owed.count += 1;
-        debt.owed.counted += u64::from(counted);
-        debt.owed.bytes += kept.bytes;
-        debt.owed.oldest = debt.owed.oldest.min(id.written);
-        debt.changing += 1;
-        debt.grown = true;
+        queue.pending.count += 1;
+        queue.pending.counted += u64::from(counted);
+        queue.pending.bytes += kept.bytes;
+        queue.pending.oldest = queue.pending.oldest.min(id.written);
+        queue.changing += 1;
+        queue.grown = true;
         self.hints.bytes = total;
-        self.hint_job(step, For::Keep(kept, whose), HintWork::Keep(hint, durability));
+        self.hint_job(step, HintJobFor::Keep(kept, waiter), HintWork::Keep(hint, durability));
         Ok(())
     }
 
-    fn kept(&mut self, step: &mut Step<'_>, kept: Kept, whose: KeepFor, outcome: &HintOutcome) {
-        self.changed(kept.id.owner);
+    fn on_hint_stored(
+        &mut self,
+        step: &mut Step<'_>,
+        on_hint_stored: HintMeta,
+        waiter: HintWaiter,
+        outcome: &HintOutcome,
+    ) {
+        self.hint_change_done(on_hint_stored.id.owner);
         if *outcome == HintOutcome::Done {
-            self.figures.hints_kept += 1;
-            self.figures.hints_counted += u64::from(kept.counted);
-            self.answer_keep(step, whose, WriteOutcome::Held);
+            self.stats.hints_kept += 1;
+            self.stats.hints_counted += u64::from(on_hint_stored.counted);
+            self.answer_store_hint(step, waiter, WriteOutcome::Stored);
             return;
         }
-        self.hints.forget(kept.id.owner, kept);
-        match (whose, outcome) {
-            (KeepFor::Nobody, _) => self.hint_dropped(&kept.id, HintDropped::Store),
-            (_, HintOutcome::Refused(refused)) => self.answer_keep(step, whose, WriteOutcome::Refused(*refused)),
-            _ => self.answer_keep(step, whose, WriteOutcome::Refused(Refused::Store)),
+        self.hints.forget(on_hint_stored.id.owner, on_hint_stored);
+        match (waiter, outcome) {
+            (HintWaiter::None, _) => self.hint_dropped(&on_hint_stored.id, HintDropped::Store),
+            (_, HintOutcome::Refused(refused)) => self.answer_store_hint(step, waiter, WriteOutcome::Refused(*refused)),
+            _ => self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Store)),
         }
     }
 
     /// Handles the outcome of a hint job.
-    pub(crate) fn hinted(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
-        let Some(whose) = self.hints.jobs.remove(&job) else { return };
-        match (whose, outcome) {
-            (For::Count, HintOutcome::Counted(counts)) => self.hints_counted(step, counts),
-            (For::Count, _) => {
-                self.hints.counted = Counted::Again(step.now.mono_us + self.limits.hint_retry_ms * 1_000);
+    pub(crate) fn hint_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
+        let Some(purpose) = self.hints.jobs.remove(&job) else { return };
+        match (purpose, outcome) {
+            (HintJobFor::Count, HintOutcome::Counted(counts)) => self.hints_counted(step, counts),
+            (HintJobFor::Count, _) => {
+                self.hints.count_state = CountState::RetryAt(step.now.mono_us + self.limits.hint_retry_ms * 1_000);
             }
-            (For::Keep(kept, whose), outcome) => self.kept(step, kept, whose, &outcome),
-            (For::Load(owner), HintOutcome::Loaded { hints, damaged }) => self.loaded(step, owner, hints, damaged),
-            (For::Load(owner), _) => self.rest(step, owner),
-            (For::Drop(owner, ids), outcome) => {
-                self.changed(owner);
+            (HintJobFor::Keep(kept, waiter), outcome) => self.on_hint_stored(step, kept, waiter, &outcome),
+            (HintJobFor::Load(owner), HintOutcome::Loaded { hints, damaged }) => {
+                self.on_hints_loaded(step, owner, hints, damaged)
+            }
+            (HintJobFor::Load(owner), _) => self.pause_hints(step, owner),
+            (HintJobFor::Drop(owner, ids), outcome) => {
+                self.hint_change_done(owner);
                 // If the store failed to remove the hints, they are delivered again.
                 if outcome == HintOutcome::Done {
                     ids.into_iter().for_each(|kept| self.hints.forget(owner, kept));
                 }
             }
-            (For::Forget(owner), HintOutcome::Forgotten { more: false }) => self.forgotten(step, owner),
+            (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: false }) => self.on_hints_removed(step, owner),
             // Continue with the next batch. After a failure, the next cluster state or a restart resumes the removal.
-            (For::Forget(owner), HintOutcome::Forgotten { more: true }) => {
-                self.hint_job(step, For::Forget(owner), HintWork::Forget { owner });
+            (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: true }) => {
+                self.hint_job(step, HintJobFor::Forget(owner), HintWork::Forget { owner });
             }
-            (For::Forget(owner), _) => {
-                if let Some(debt) = self.hints.debts.get_mut(&owner) {
-                    debt.phase = Phase::Idle;
+            (HintJobFor::Forget(owner), _) => {
+                if let Some(queue) = self.hints.queues.get_mut(&owner) {
+                    queue.phase = Phase::Idle;
                 }
             }
         }
     }
 
-    fn changed(&mut self, owner: NodeId) {
-        if let Some(debt) = self.hints.debts.get_mut(&owner) {
-            debt.changing = debt.changing.saturating_sub(1);
+    fn hint_change_done(&mut self, owner: NodeId) {
+        if let Some(queue) = self.hints.queues.get_mut(&owner) {
+            queue.changing = queue.changing.saturating_sub(1);
         }
     }
 
     /// Adds the hints that the previous process left in the store. Hints of this process were stored after the count.
     fn hints_counted(&mut self, step: &mut Step<'_>, counts: BTreeMap<NodeId, HintCount>) {
-        self.hints.counted = Counted::Yes;
+        self.hints.count_state = CountState::Done;
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {
-            let owed = &mut self.hints.debts.entry(owner).or_default().owed;
-            owed.oldest = if owed.count == 0 { oldest } else { owed.oldest.min(oldest) };
-            owed.count += count;
-            owed.bytes += bytes;
-            owed.counted += counted;
+            let pending = &mut self.hints.queues.entry(owner).or_default().pending;
+            pending.oldest = if pending.count == 0 { oldest } else { pending.oldest.min(oldest) };
+            pending.count += count;
+            pending.bytes += bytes;
+            pending.counted += counted;
             self.hints.bytes += bytes;
         }
-        self.hints_of_members(step);
+        self.reconcile_hints(step);
     }
 
     /// Counts the stored hints if that is still to do, and removes the hints of members that have left. Hints that
     /// counted towards a quorum are delivered first.
-    pub(crate) fn hints_of_members(&mut self, step: &mut Step<'_>) {
-        if self.hints.counted == Counted::No {
-            self.hints.counted = Counted::Asked;
-            self.hint_job(step, For::Count, HintWork::Count);
+    pub(crate) fn reconcile_hints(&mut self, step: &mut Step<'_>) {
+        if self.hints.count_state == CountState::NotStarted {
+            self.hints.count_state = CountState::Running;
+            self.hint_job(step, HintJobFor::Count, HintWork::Count);
         }
-        let gone = |(owner, debt): (&NodeId, &Debt)| {
-            let gone = !self.state.members.contains_key(owner) && debt.owed.counted == 0;
-            let gone = gone && matches!(debt.phase, Phase::Idle | Phase::Sent);
+        let gone = |(owner, queue): (&NodeId, &HintQueue)| {
+            let gone = !self.state.members.contains_key(owner) && queue.pending.counted == 0;
+            let gone = gone && matches!(queue.phase, Phase::Idle | Phase::Sent);
             gone.then_some(*owner)
         };
-        let gone: Vec<NodeId> = self.hints.debts.iter().filter_map(gone).collect();
+        let gone: Vec<NodeId> = self.hints.queues.iter().filter_map(gone).collect();
         for owner in gone {
             self.window_lost(step, owner);
-            if let Some(debt) = self.hints.debts.get_mut(&owner) {
-                debt.phase = Phase::Forgetting;
-                self.hint_job(step, For::Forget(owner), HintWork::Forget { owner });
+            if let Some(queue) = self.hints.queues.get_mut(&owner) {
+                queue.phase = Phase::Removing;
+                self.hint_job(step, HintJobFor::Forget(owner), HintWork::Forget { owner });
             }
         }
     }
 
-    fn forgotten(&mut self, step: &mut Step<'_>, owner: NodeId) {
+    fn on_hints_removed(&mut self, step: &mut Step<'_>, owner: NodeId) {
         if self.state.members.contains_key(&owner) {
-            self.rest(step, owner);
-        } else if let Some(debt) = self.hints.debts.remove(&owner) {
-            self.hints.bytes -= debt.owed.bytes;
-            self.figures.hints_dropped[HintDropped::Removed as usize] += debt.owed.count;
+            self.pause_hints(step, owner);
+        } else if let Some(queue) = self.hints.queues.remove(&owner) {
+            self.hints.bytes -= queue.pending.bytes;
+            self.stats.hints_dropped[HintDropped::Removed as usize] += queue.pending.count;
         }
     }
 
     /// Whether no hint is pending or in flight.
     #[cfg(test)]
-    pub(crate) fn owes_nothing(&self) -> bool {
-        let Hints { debts, bytes, jobs, tags, .. } = &self.hints;
-        *bytes == 0 && jobs.is_empty() && tags.is_empty() && debts.values().all(|d| d.owed.count == 0)
+    pub(crate) fn has_no_hints(&self) -> bool {
+        let Hints { queues, bytes, jobs, tags, .. } = &self.hints;
+        *bytes == 0 && jobs.is_empty() && tags.is_empty() && queues.values().all(|d| d.pending.count == 0)
     }
 }

@@ -25,13 +25,13 @@ pub(crate) enum JobFor {
     Sync(Tag),
     Scrub,
     Move,
-    Seal,
+    Gc,
 }
 
 impl JobFor {
     /// Whether no client waits for the job. Background jobs have their own limits, and take no client's slot.
     const fn is_background(self) -> bool {
-        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Seal)
+        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
     }
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    pub(crate) fn insert(&mut self, job: JobId, whose: JobFor) {
-        self.in_background += usize::from(whose.is_background());
-        self.running.insert(job, whose);
+    pub(crate) fn insert(&mut self, job: JobId, origin: JobFor) {
+        self.in_background += usize::from(origin.is_background());
+        self.running.insert(job, origin);
     }
 
     /// Counts the value of a write towards [`Self::large_bytes`] until the job ends.
@@ -60,10 +60,10 @@ impl Jobs {
     }
 
     fn remove(&mut self, job: JobId) -> Option<JobFor> {
-        let whose = self.running.remove(&job)?;
-        self.in_background -= usize::from(whose.is_background());
+        let origin = self.running.remove(&job)?;
+        self.in_background -= usize::from(origin.is_background());
         self.large_bytes -= self.large.remove(&job).unwrap_or(0);
-        Some(whose)
+        Some(origin)
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -87,9 +87,9 @@ impl Jobs {
 
 impl Node {
     /// Registers a new disk job, and returns its id.
-    pub(crate) fn job(&mut self, whose: JobFor) -> JobId {
+    pub(crate) fn new_job(&mut self, origin: JobFor) -> JobId {
         let job = self.serial.job();
-        self.jobs.insert(job, whose);
+        self.jobs.insert(job, origin);
         job
     }
 
@@ -97,53 +97,53 @@ impl Node {
     /// acknowledgement of a write.
     pub(crate) fn job_done(&mut self, step: &mut Step<'_>, Done { job, outcome, changed, damaged }: Done) {
         if let Some(key) = damaged {
-            self.scrub_met(step, &key);
+            self.scrub_damage_found(step, &key);
         }
         for key in &changed {
             self.log_change(step, key);
         }
-        let whose = self.jobs.remove(job);
+        let origin = self.jobs.remove(job);
         // `origin` is `None` for a job that has already ended, and for hint jobs, which `hints` tracks itself.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);
-                match whose {
-                    Some(JobFor::Own(tag)) => self.written(step, tag, self.me, &outcome),
+                match origin {
+                    Some(JobFor::Own(tag)) => self.on_written(step, tag, self.me, &outcome),
                     Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Written { tag, outcome }),
                     Some(JobFor::Sync(tag)) => self.sync_written(step, tag, &outcome),
                     Some(JobFor::Watch(tag)) => self.caught_up(step, tag, &outcome),
-                    Some(JobFor::Scrub | JobFor::Move | JobFor::Seal) | None => {}
+                    Some(JobFor::Scrub | JobFor::Move | JobFor::Gc) | None => {}
                 }
             }
-            Outcome::Found(outcome) => match whose {
-                Some(JobFor::Own(tag)) => self.found(step, tag, self.me, outcome),
+            Outcome::Found(outcome) => match origin {
+                Some(JobFor::Own(tag)) => self.on_found(step, tag, self.me, outcome),
                 Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Found { tag, outcome }),
                 _ => {}
             },
-            Outcome::Listed(outcome) => match whose {
-                Some(JobFor::Own(tag)) => self.listed(step, tag, self.me, outcome),
+            Outcome::Listed(outcome) => match origin {
+                Some(JobFor::Own(tag)) => self.on_listed(step, tag, self.me, outcome),
                 Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Listed { tag, outcome }),
                 _ => {}
             },
-            Outcome::Told(told) => {
-                if let Some(JobFor::Own(tag)) = whose {
-                    self.told(step, tag, told);
+            Outcome::Called(output) => {
+                if let Some(JobFor::Own(tag)) = origin {
+                    self.on_plugin_output(step, tag, output);
                 }
             }
-            Outcome::Hinted(outcome) => self.hinted(step, job, outcome),
+            Outcome::Hinted(outcome) => self.hint_job_done(step, job, outcome),
             Outcome::Compared(found) => {
-                if let Some(JobFor::Sync(tag)) = whose {
-                    self.compared(step, tag, found);
+                if let Some(JobFor::Sync(tag)) = origin {
+                    self.sync_read_done(step, tag, found);
                 }
             }
-            Outcome::Moved(outcome) => match whose {
+            Outcome::Moved(outcome) => match origin {
                 Some(JobFor::Sync(tag)) => self.serve_flushed(step, tag, &outcome),
-                Some(JobFor::Move) => self.moved(step, job, outcome),
+                Some(JobFor::Move) => self.moves_job_done(step, job, outcome),
                 _ => {}
             },
-            Outcome::Scrubbed(_) | Outcome::Sealed(_) if whose.is_none() => {}
-            Outcome::Scrubbed(outcome) => self.scrubbed(step, job, outcome),
-            Outcome::Sealed(outcome) => self.sealed(step, job, &outcome),
+            Outcome::Scrubbed(_) | Outcome::Gc(_) if origin.is_none() => {}
+            Outcome::Scrubbed(outcome) => self.scrub_job_done(step, job, outcome),
+            Outcome::Gc(outcome) => self.gc_job_done(step, job, &outcome),
         }
     }
 }

@@ -29,7 +29,7 @@ mod stats;
 mod peers;
 mod clocks;
 mod jobs;
-mod table;
+mod placement;
 mod owner;
 mod requests;
 mod hints;
@@ -46,7 +46,7 @@ use crate::coordinator::get::ReadOp;
 use crate::coordinator::latency::Latencies;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
-use crate::coordinator::retry::{Handed, Memory, RequestId};
+use crate::coordinator::retry::{ForwardedOps, RequestId, RetryCache};
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clock, Hlc, MonoUs, Now};
@@ -58,18 +58,18 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-pub use background::anti_entropy::SyncFigures;
-pub use background::scrub::{DiskFault, FaultKind, ScrubFigures};
-pub use background::tombstone_gc::{Sealing, Undrained};
+pub use background::anti_entropy::SyncStats;
+pub use background::scrub::{DiskFault, FaultKind, ScrubStats};
+pub use background::tombstone_gc::{GcProgress, Undrained};
 use hints::Hints;
 pub use hints::NeedsSync;
 use jobs::{JobFor, Jobs};
 use peers::Peer;
-use requests::dedup::{Claims, RecallOp};
-use requests::plugin::GuestOp;
+use requests::dedup::{Claims, DedupOp};
+use requests::plugin::PluginOp;
 use requests::read_repair::Repairs;
 use serial::Serial;
-pub use stats::{Cause, Figures, HintDropped, Load};
+pub use stats::{Cause, HintDropped, Load, Stats};
 
 /// The arguments of [`Node::new`].
 #[derive(Clone, Debug)]
@@ -77,13 +77,13 @@ pub struct NodeOptions {
     /// The id of this node.
     pub me: NodeId,
     /// Random id of this start on the data directory. The epoch log grants an incarnation to one boot id.
-    pub opening: u128,
+    pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
     /// Seed of all randomness.
     pub seed: u64,
     /// Keys that scrub restored and has not yet compared with the other owners, from [`crate::replica::scrub::unsure`].
-    pub unsure: Vec<Key>,
+    pub unverified: Vec<Key>,
 }
 
 /// The receiver of an operation's reply.
@@ -96,11 +96,11 @@ pub(crate) enum Waiter {
     /// A batch on this node. The operation is one of its items.
     Item { batch: Tag, item: u32 },
     /// A [`PluginOp`] on this node. The operation is its quorum read.
-    Guest(Tag),
+    Plugin(Tag),
     /// The poll of a watcher. The operation reads its page of changes.
     Watch(Tag),
     /// The reply was already sent. The operation lingers to collect the answers of slow owners.
-    Nobody,
+    Replied,
 }
 
 /// The receiver of a request's reply, and the deadline for that reply.
@@ -128,9 +128,9 @@ pub(crate) enum Kind {
     Watch(Box<requests::watch::WatchOp>),
     Batch(BatchOp),
     /// A request that needs the keyspace's plugin. It waits for its quorum read or for the plugin.
-    Guest(GuestOp),
+    Plugin(PluginOp),
     /// A retry of an operation on a data type. It waits for the owners to report on earlier attempts.
-    Recall(RecallOp),
+    Dedup(DedupOp),
     /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
         to: NodeId,
@@ -138,12 +138,12 @@ pub(crate) enum Kind {
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
         /// This owner already got an earlier attempt of the request, and knows its outcome.
-        again: bool,
+        is_retry: bool,
     },
 }
 
 /// Divides the normal retry pause if the obstacle is short-lived, such as a peer that is busy or in another epoch.
-const SOON: u64 = 8;
+const SHORT_RETRY_DIVISOR: u64 = 8;
 
 /// One member of the cluster, as a deterministic state machine without I/O.
 ///
@@ -154,7 +154,7 @@ const SOON: u64 = 8;
 pub struct Node {
     me: NodeId,
     /// Random id of this start on the data directory.
-    opening: u128,
+    boot_id: u128,
     limits: Limits,
     gossip: GossipSettings,
     /// Seed of all randomness.
@@ -162,13 +162,13 @@ pub struct Node {
     /// The latest cluster state from the epoch log: members, keyspaces and the ring.
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
-    tables: table::Digests,
+    ring_digests: placement::RingDigests,
     /// Zero until the epoch log grants an incarnation to `boot_id`. Until then this node coordinates no writes.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
-    dots: u64,
+    dot_counter: u64,
     /// The source of tags, job ids and random numbers.
     serial: Serial,
     /// The operations that this node coordinates. Their messages carry the tag, and the answers return it.
@@ -193,9 +193,9 @@ pub struct Node {
     /// The failure detector (SWIM gossip). `None` until this node has an incarnation.
     membership: Option<Membership>,
     /// The request ids of recent writes and their outcomes, to deduplicate retries.
-    memory: Memory,
+    request_ids: RetryCache,
     /// The owner that each recent operation on a data type was forwarded to. It identifies and routes retries.
-    handed: Handed,
+    forwarded_ops: ForwardedOps,
     /// Keeps an operation on a data type from being applied twice when it is retried through another node.
     claims: Claims,
     /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
@@ -211,7 +211,7 @@ pub struct Node {
     repairs: Repairs,
     /// The state of hinted handoff.
     hints: Hints,
-    figures: Figures,
+    stats: Stats,
     anti_entropy: background::anti_entropy::AntiEntropy,
     scrub: background::scrub::Scrubber,
     moves: background::moves::Moves,
@@ -232,22 +232,22 @@ impl Node {
     /// writes once the epoch log has granted its incarnation.
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
-        let memory = Memory::new(options.limits.request_ids_max);
-        let handed = Handed::new(options.limits.request_ids_max);
+        let request_ids = RetryCache::new(options.limits.request_ids_max);
+        let forwarded_ops = ForwardedOps::new(options.limits.request_ids_max);
         let claims = Claims::new(options.limits.request_ids_max);
         Self {
             me: options.me,
-            opening: options.opening,
+            boot_id: options.boot_id,
             limits: options.limits,
             gossip: options.gossip,
             seed: options.seed,
             state: Arc::default(),
-            tables: table::Digests::default(),
+            ring_digests: placement::RingDigests::default(),
             incarnation: Incarnation(0),
             clock: Clock::default(),
-            dots: 0,
+            dot_counter: 0,
             // Each boot starts at a random tag, because owners may still answer requests of the previous process.
-            serial: Serial::new((options.opening as u64) >> 1, options.seed),
+            serial: Serial::new((options.boot_id as u64) >> 1, options.seed),
             ops: BTreeMap::new(),
             ops_bytes: 0,
             lingering: 0,
@@ -258,8 +258,8 @@ impl Node {
             jobs: Jobs::default(),
             peers: BTreeMap::new(),
             membership: None,
-            memory,
-            handed,
+            request_ids,
+            forwarded_ops,
             claims,
             awaiting_epoch: BTreeMap::new(),
             forked: BTreeSet::new(),
@@ -267,9 +267,9 @@ impl Node {
             early_bytes: 0,
             repairs: Repairs::default(),
             hints: Hints::default(),
-            figures: Figures::default(),
+            stats: Stats::default(),
             anti_entropy: background::anti_entropy::AntiEntropy::default(),
-            scrub: background::scrub::Scrubber::new(options.unsure),
+            scrub: background::scrub::Scrubber::new(options.unverified),
             moves: background::moves::Moves::default(),
             gc: background::tombstone_gc::TombstoneGc::default(),
             watches: requests::watch::Watches::default(),
@@ -280,16 +280,16 @@ impl Node {
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
         let mut step = Step { now, resolve, out };
         match input {
-            Input::Client { ticket, request } => self.ask(&mut step, Waiter::Client(ticket), request),
-            Input::Peer { from, clock, message } => self.heard(&mut step, from, clock, message),
-            Input::Clock { from, clock } if self.state.has_living(from) => self.clock_of(now, from, clock),
+            Input::Client { ticket, request } => self.handle_request(&mut step, Waiter::Client(ticket), request),
+            Input::Peer { from, clock, message } => self.on_peer_message(&mut step, from, clock, message),
+            Input::Clock { from, clock } if self.state.has_living(from) => self.observe_clock(now, from, clock),
             Input::Clock { .. } => {}
-            Input::Link { peer, up } => self.link(&mut step, peer, up),
-            Input::Arrived { peer } => self.arrived(&mut step, peer),
-            Input::Datagram { from, incarnation, data } => self.gossiped(&mut step, from, incarnation, &data),
+            Input::Link { peer, up } => self.on_link_change(&mut step, peer, up),
+            Input::Arrived { peer } => self.on_peer_stream(&mut step, peer),
+            Input::Datagram { from, incarnation, data } => self.on_gossip(&mut step, from, incarnation, &data),
             Input::Done(done) => self.job_done(&mut step, done),
             Input::Supports { peer, level } => self.peers.entry(peer).or_default().level = Some(level),
-            Input::Cluster(state) => self.cluster(&mut step, state),
+            Input::Cluster(state) => self.on_cluster_state(&mut step, state),
             Input::Tick => self.tick(&mut step),
             Input::Repair { partition } => self.sync_demanded(&mut step, partition),
             Input::Scrub { partition } => self.scrub_requested(&mut step, partition),
@@ -328,7 +328,7 @@ impl Node {
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         let member = self.state.members.get(&self.me);
-        self.incarnation.0 != 0 && member.is_none_or(|m| m.opening != self.opening)
+        self.incarnation.0 != 0 && member.is_none_or(|m| m.boot_id != self.boot_id)
     }
 
     /// The number of operations that this node coordinates and that have not replied yet.
@@ -356,28 +356,28 @@ impl Node {
 
     /// The counters since the process started.
     #[must_use]
-    pub fn figures(&self) -> Figures {
-        self.figures
+    pub fn stats(&self) -> Stats {
+        self.stats
     }
 
-    fn tag(&mut self) -> Tag {
+    fn next_tag(&mut self) -> Tag {
         self.serial.tag()
     }
 
-    fn dot(&mut self) -> Dot {
-        self.dots += 1;
-        Dot { node: self.me, incarnation: self.incarnation, counter: self.dots }
+    fn next_dot(&mut self) -> Dot {
+        self.dot_counter += 1;
+        Dot { node: self.me, incarnation: self.incarnation, counter: self.dot_counter }
     }
 
     /// Adopts a new cluster state, notifies each part of the node, and resumes the work that waited for its epoch.
-    fn cluster(&mut self, step: &mut Step<'_>, state: Arc<State>) {
+    fn on_cluster_state(&mut self, step: &mut Step<'_>, state: Arc<State>) {
         let before = core::mem::replace(&mut self.state, state);
-        self.tables.learn(&self.state);
+        self.ring_digests.update(&self.state);
         // Removed and dead members no longer count in the check of this node's clock.
         for (_, left) in self.peers.iter_mut().filter(|(peer, _)| !self.state.has_living(**peer)) {
-            left.heard = None;
+            left.clock_base_ms = None;
         }
-        let granted = self.state.members.get(&self.me).filter(|m| m.opening == self.opening).map(|m| m.incarnation);
+        let granted = self.state.members.get(&self.me).filter(|m| m.boot_id == self.boot_id).map(|m| m.incarnation);
         if let Some(incarnation) = granted.filter(|i| *i != self.incarnation) {
             self.incarnation = incarnation;
             self.membership = Some(Membership::new(self.me, incarnation, self.seed, &self.gossip));
@@ -387,7 +387,7 @@ impl Node {
             membership.roster(step.now, &self.state.members, &mut datagrams);
             step.datagrams(datagrams);
         }
-        self.recall_cluster(step, &before);
+        self.dedup_cluster(step, &before);
         self.sync_cluster(step);
         self.scrub_cluster(step);
         self.moves_cluster(step);
@@ -395,14 +395,14 @@ impl Node {
         self.watch_cluster(step);
         self.early_bytes = 0;
         for (from, message) in core::mem::take(&mut self.early) {
-            self.asked(step, from, message);
+            self.serve_peer(step, from, message);
         }
         // Restart only the operations whose epoch this node has reached. Owners would refuse the others again.
         let reached = self.awaiting_epoch.extract_if(.., |_, epoch| *epoch <= self.state.epoch);
         for (tag, _) in reached.collect::<Vec<_>>() {
-            self.go_on(step, tag);
+            self.restart_op(step, tag);
         }
-        self.hints_of_members(step);
+        self.reconcile_hints(step);
         self.moves_tick(step);
         self.gc_tick(step);
     }
@@ -414,7 +414,7 @@ impl Node {
             membership.tick(step.now, &mut datagrams);
             step.datagrams(datagrams);
         }
-        self.recall_tick(step);
+        self.dedup_tick(step);
         self.hedge(step);
         self.repairs.expire(step.now.mono_us);
         self.watch_tick(step.now.mono_us);

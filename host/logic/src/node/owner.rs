@@ -2,7 +2,7 @@
 //!
 //! A refusal is sent at once. Otherwise [`Node::job_done`] sends the answer when the disk job ends.
 
-use super::table::Compared;
+use super::placement::RingMatch;
 use super::{JobFor, Node, Step};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
@@ -17,39 +17,45 @@ use alloc::vec::Vec;
 
 impl Node {
     /// Serves a write, a read, a page or a hint from a coordinator, after checking its epoch and its ring digest.
-    pub(crate) fn asked(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
-        let (epoch, table) = match &message {
-            Message::Write { version, fresh, table, .. } => (version.epoch, fresh.then_some(*table)),
-            Message::Keep { version, table, .. } => (version.epoch, Some(*table)),
-            Message::Read { epoch, table, .. } | Message::List { epoch, table, .. } => (*epoch, Some(*table)),
+    pub(crate) fn serve_peer(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
+        let (epoch, ring_digest) = match &message {
+            Message::Write { version, fresh, ring_digest, .. } => (version.epoch, fresh.then_some(*ring_digest)),
+            Message::StoreHint { version, ring_digest, .. } => (version.epoch, Some(*ring_digest)),
+            Message::Read { epoch, ring_digest, .. } | Message::List { epoch, ring_digest, .. } => {
+                (*epoch, Some(*ring_digest))
+            }
             _ => return,
         };
         // The coordinator is in an epoch that this node will reach soon. The message waits until then.
         if epoch > self.state.epoch {
-            self.early(step, from, message);
+            self.defer_message(step, from, message);
             return;
         }
-        match table.filter(|_| self.takes(epoch)).map_or(Compared::Same, |table| self.tables.compare(epoch, table)) {
-            Compared::Same => {}
+        match ring_digest
+            .filter(|_| self.accepts_epoch(epoch))
+            .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
+        {
+            RingMatch::Same => {}
             // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
-            Compared::Unknown => return self.decline(step, from, &message, None),
-            Compared::Other => {
-                self.meets_fork(from);
-                return self.decline(step, from, &message, Some(Refused::OtherTable));
+            RingMatch::Unknown => return self.decline(step, from, &message, None),
+            RingMatch::Other => {
+                self.record_fork(from);
+                return self.decline(step, from, &message, Some(Refused::RingMismatch));
             }
         }
         match message {
-            Message::Write { tag, key, version, past, fresh, ordered, durability, receipt, .. } => {
-                let asked = WriteAsked { ordered, receipt, ..WriteAsked::plain(key, version, past, fresh, durability) };
-                self.write_asked(step, from, tag, asked);
+            Message::Write { tag, key, version, superseded, fresh, ordered, durability, receipt, .. } => {
+                let write =
+                    OwnerWrite { ordered, receipt, ..OwnerWrite::plain(key, version, superseded, fresh, durability) };
+                self.serve_write(step, from, tag, write);
             }
             Message::Read { tag, key, want, .. } => {
                 let admitted = self.admit(&key);
                 let outcome = match admitted {
-                    _ if !self.takes(epoch) => ReadOutcome::StaleEpoch { current: self.state.epoch },
+                    _ if !self.accepts_epoch(epoch) => ReadOutcome::StaleEpoch { current: self.state.epoch },
                     Ok(_) if self.scrub.may_lack_writes(&key) => ReadOutcome::Refused(Refused::Busy),
                     Ok(_) => {
-                        let job = self.job(JobFor::Peer { node: from, tag });
+                        let job = self.new_job(JobFor::Peer { node: from, tag });
                         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
@@ -61,20 +67,20 @@ impl Node {
                 };
                 self.send(step, from, Message::Found { tag, outcome });
             }
-            Message::List { tag, epoch, ask, .. } => self.list_asked(step, from, (tag, epoch), ask),
-            Message::Keep { .. } => self.keep_asked(step, from, message),
+            Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, (tag, epoch), ask),
+            Message::StoreHint { .. } => self.serve_store_hint(step, from, message),
             _ => {}
         }
     }
 
     /// Queues a message until this node reaches its epoch. Answers `Busy` if the queue is full.
-    fn early(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
+    fn defer_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let bytes = match &message {
-            Message::Write { version, .. } | Message::Keep { version, .. } => version.value_bytes(),
+            Message::Write { version, .. } | Message::StoreHint { version, .. } => version.value_bytes(),
             _ => 0,
         };
-        let has_room = self.early_bytes + bytes <= self.limits.operations_bytes_max;
-        if has_room && self.early.len() < self.limits.early_messages_max {
+        let has_space = self.early_bytes + bytes <= self.limits.operations_bytes_max;
+        if has_space && self.early.len() < self.limits.early_messages_max {
             self.early_bytes += bytes;
             self.early.push_back((from, message));
         } else {
@@ -86,7 +92,7 @@ impl Node {
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
-            Message::Write { tag, .. } | Message::Keep { tag, .. } => {
+            Message::Write { tag, .. } | Message::StoreHint { tag, .. } => {
                 let outcome = refused.map_or(WriteOutcome::StaleEpoch { current }, WriteOutcome::Refused);
                 self.send(step, from, Message::Written { tag, outcome });
             }
@@ -103,13 +109,13 @@ impl Node {
     }
 
     /// Starts the disk job that reads a page for a coordinator, or refuses the request.
-    fn list_asked(&mut self, step: &mut Step<'_>, from: NodeId, (tag, epoch): (Tag, Epoch), ask: PageAsk) {
+    fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, (tag, epoch): (Tag, Epoch), ask: PageAsk) {
         let current = self.state.epoch;
         let outcome = match self.admit_at(ask.span.keyspace, ask.span.partition) {
-            _ if !self.takes(epoch) => PageOutcome::StaleEpoch { current },
-            Ok(_) if self.may_lack(&ask.span) => PageOutcome::Refused(Refused::Busy),
+            _ if !self.accepts_epoch(epoch) => PageOutcome::StaleEpoch { current },
+            Ok(_) if self.span_may_lack_writes(&ask.span) => PageOutcome::Refused(Refused::Busy),
             Ok(_) => {
-                let job = self.job(JobFor::Peer { node: from, tag });
+                let job = self.new_job(JobFor::Peer { node: from, tag });
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
@@ -121,50 +127,50 @@ impl Node {
     }
 
     /// Whether owners still accept client reads and writes from `epoch`. A coordinator may be one epoch behind.
-    pub(crate) fn takes(&self, epoch: Epoch) -> bool {
+    pub(crate) fn accepts_epoch(&self, epoch: Epoch) -> bool {
         epoch.0.saturating_add(1) >= self.state.epoch.0
     }
 
     /// Starts the disk job for a peer's write, or refuses the write.
-    fn write_asked(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, asked: WriteAsked) {
-        let late = self.late(&asked);
-        let verdict = if asked.fresh && !self.takes(asked.version.epoch) {
+    fn serve_write(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, write: OwnerWrite) {
+        let late = self.refusal_if_closed(&write);
+        let verdict = if write.fresh && !self.accepts_epoch(write.version.epoch) {
             Err(WriteOutcome::StaleEpoch { current: self.state.epoch })
         } else if let Some(outcome) = late {
             Err(outcome)
         } else if self.jobs.large_bytes() >= self.limits.operations_bytes_max {
             Err(WriteOutcome::Refused(Refused::Busy))
-        } else if self.is_from_future(step.now, from, asked.version.written) {
-            Err(WriteOutcome::Refused(Refused::StampFromFuture))
+        } else if self.is_from_future(step.now, from, write.version.written) {
+            Err(WriteOutcome::Refused(Refused::TimestampFromFuture))
         } else {
             let current = self.state.epoch;
-            self.admit(&asked.key).map_err(|refused| match refused {
+            self.admit(&write.key).map_err(|refused| match refused {
                 // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
-                Refused::NotOwner | Refused::UnknownKeyspace if asked.fresh && asked.version.epoch < current => {
+                Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
                     WriteOutcome::StaleEpoch { current }
                 }
                 refused => WriteOutcome::Refused(refused),
             })
         };
         match verdict {
-            Ok(policy) => self.write_here(step, JobFor::Peer { node: from, tag }, asked, policy),
+            Ok(policy) => self.write_local(step, JobFor::Peer { node: from, tag }, write, policy),
             Err(outcome) => self.send(step, from, Message::Written { tag, outcome }),
         }
     }
 
     /// Returns the refusal for a write whose epoch or timestamp tombstone GC has closed. Storing such a write could
     /// bring back a deleted value.
-    fn late(&self, asked: &WriteAsked) -> Option<WriteOutcome> {
+    fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
         // A process that has just started may not know yet which epochs are closed.
-        if !self.knows_purged() || !asked.fresh && self.incarnation.0 == 0 {
+        if !self.knows_purged() || !write.fresh && self.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
-        let partition = asked.key.place(self.state.partition_bits).partition;
-        let causal = self.state.keyspaces.get(&asked.key.keyspace).is_some_and(|keyspace| keyspace.causal);
-        let closed = self.is_closed(partition, &asked.version, causal);
+        let partition = write.key.place(self.state.partition_bits).partition;
+        let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
+        let closed = self.is_closed(partition, &write.version, causal);
         // The epoch of a fresh write was accepted, so only its timestamp is too low. The coordinator picks a later one.
-        closed.then(|| match asked.fresh {
-            true => WriteOutcome::StaleStamp { latest: self.stamp_floor(partition) },
+        closed.then(|| match write.fresh {
+            true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
         })
     }
@@ -172,7 +178,7 @@ impl Node {
     /// Checks that this node owns `key` and can start a disk job for it. Returns the conflict policy of the keyspace.
     pub(crate) fn admit(&mut self, key: &Key) -> Result<Policy, Refused> {
         if key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
-            self.figures.nonsense += 1;
+            self.stats.invalid_messages += 1;
             return Err(Refused::Damaged);
         }
         let (keyspace, partition) = self.place_of(key);
@@ -188,7 +194,7 @@ impl Node {
         if !self.state.holds(self.me, partition, copies) {
             return Err(Refused::NotOwner);
         }
-        if self.moves.drops(partition, copies) { Err(Refused::Busy) } else { Ok(keyspace.policy()) }
+        if self.moves.is_dropping(partition, copies) { Err(Refused::Busy) } else { Ok(keyspace.policy()) }
     }
 
     pub(crate) fn place_of(&self, key: &Key) -> (KeyspaceId, PartitionId) {
@@ -197,8 +203,8 @@ impl Node {
 
     /// Whether the local store refuses jobs for this partition now: its queue is full, or the partition is being
     /// dropped.
-    pub(crate) fn is_closed_for(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
-        self.disk_is_busy() || self.moves.drops(partition, self.state.copies_max(keyspace))
+    pub(crate) fn store_refuses(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
+        self.disk_is_busy() || self.moves.is_dropping(partition, self.state.copies_max(keyspace))
     }
 
     /// Whether the disk jobs for clients, of this node and of its peers, have reached their limit.
@@ -207,35 +213,58 @@ impl Node {
     }
 
     /// Starts a write job on the local store. The caller has already checked the write.
-    pub(crate) fn write_here(&mut self, step: &mut Step<'_>, whose: JobFor, asked: WriteAsked, policy: Policy) {
-        let WriteAsked { key, version, past, fresh, ordered, durability, replaces, beside, apply, receipt } = asked;
+    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, write: OwnerWrite, policy: Policy) {
+        let OwnerWrite {
+            key,
+            version,
+            superseded,
+            fresh,
+            ordered,
+            durability,
+            replaces,
+            required_dots,
+            apply,
+            receipt,
+        } = write;
         if fresh {
-            self.sync_noted(step.now.mono_us, key.place(self.state.partition_bits).partition);
+            self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
         // Only the coordinator has a version that lacks a dot. Its clock has just advanced for this write, so the
         // reading is unique.
-        let mint = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
-        let job = self.job(whose);
+        let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
+        let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
         let fresh = fresh && !ordered;
-        let job =
-            WriteJob { job, key, version, past, mint, fresh, durability, policy, replaces, beside, apply, receipt };
+        let job = WriteJob {
+            job,
+            key,
+            version,
+            superseded,
+            allocate_dot,
+            fresh,
+            durability,
+            policy,
+            replaces,
+            required_dots,
+            apply,
+            receipt,
+        };
         step.out.push(Effect::Disk(Job::Write(job)));
     }
 
     /// Starts a read job on the local store, for an operation that this node coordinates.
-    pub(crate) fn read_here(&mut self, step: &mut Step<'_>, tag: Tag, key: Key, want: Want) {
-        let job = self.job(JobFor::Own(tag));
+    pub(crate) fn read_local(&mut self, step: &mut Step<'_>, tag: Tag, key: Key, want: Want) {
+        let job = self.new_job(JobFor::Own(tag));
         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
     }
 }
 
 /// A write for one owner: the body of a [`Message::Write`], plus options that only local writes use.
-pub(crate) struct WriteAsked {
+pub(crate) struct OwnerWrite {
     pub(crate) key: Key,
     pub(crate) version: Version,
     /// The dots that the version supersedes.
-    pub(crate) past: Context,
+    pub(crate) superseded: Context,
     /// Set for a client's write, which the owner refuses if it has a later timestamp. Not set for repairs and hints.
     pub(crate) fresh: bool,
     /// A majority of the replicas has stored this timestamp, so the owner merges the write even if it has a later one.
@@ -243,18 +272,18 @@ pub(crate) struct WriteAsked {
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
     pub(crate) replaces: bool,
-    /// Dots that must already be stored ([`WriteJob::beside`]). Local writes only.
-    pub(crate) beside: Vec<Dot>,
+    /// Dots that must already be stored ([`WriteJob::required_dots`]). Local writes only.
+    pub(crate) required_dots: Vec<Dot>,
     /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
     /// Identifies the operation on a data type behind the version, to deduplicate retries.
     pub(crate) receipt: Option<ReceiptId>,
 }
 
-impl WriteAsked {
+impl OwnerWrite {
     /// A write with all options off.
-    pub(crate) fn plain(key: Key, version: Version, past: Context, fresh: bool, durability: Durability) -> Self {
-        let (ordered, replaces, beside, apply, receipt) = (false, false, Vec::new(), None, None);
-        Self { key, version, past, fresh, ordered, durability, replaces, beside, apply, receipt }
+    pub(crate) fn plain(key: Key, version: Version, superseded: Context, fresh: bool, durability: Durability) -> Self {
+        let (ordered, replaces, required_dots, apply, receipt) = (false, false, Vec::new(), None, None);
+        Self { key, version, superseded, fresh, ordered, durability, replaces, required_dots, apply, receipt }
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Peer {
     pub(crate) clock_offset_ms: i64,
     /// This node's wall clock minus its monotonic clock when the last frame arrived, in milliseconds. `None` before the
     /// first frame.
-    pub(crate) heard: Option<i64>,
+    pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,
     /// The link broke after the peer's last frame. The peer may have restarted with another release.
@@ -77,68 +77,68 @@ impl Node {
     }
 
     /// Dispatches a message from a peer, after observing the clocks in its frame.
-    pub(crate) fn heard(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
+    pub(crate) fn on_peer_message(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
         // A member that was declared dead may still run, with an outdated ring. Its data must not count.
         if !self.state.has_living(from) {
-            self.figures.nonsense += 1;
+            self.stats.invalid_messages += 1;
             return;
         }
-        self.clock_of(step.now, from, clock);
+        self.observe_clock(step.now, from, clock);
         match message {
-            Message::Write { .. } | Message::Keep { .. } | Message::Read { .. } | Message::List { .. } => {
-                self.asked(step, from, message);
+            Message::Write { .. } | Message::StoreHint { .. } | Message::Read { .. } | Message::List { .. } => {
+                self.serve_peer(step, from, message);
             }
-            Message::Listed { tag, outcome } => self.listed(step, tag, from, outcome),
-            Message::Recall { tag, key, id, claim } => self.recall_asked(step, from, tag, key, (id, claim)),
-            Message::Written { tag, outcome } => self.written(step, tag, from, &outcome),
+            Message::Listed { tag, outcome } => self.on_listed(step, tag, from, outcome),
+            Message::Dedup { tag, key, id, claim } => self.serve_dedup(step, from, tag, key, (id, claim)),
+            Message::Written { tag, outcome } => self.on_written(step, tag, from, &outcome),
             Message::Found { tag, outcome } if self.scrub.is_fetching(tag) => {
                 self.scrub_answered(step, tag, from, outcome);
             }
-            Message::Found { tag, outcome } => self.found(step, tag, from, outcome),
+            Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
             Message::Forward { tag, incarnation, .. } if incarnation.0 != 0 && incarnation != self.incarnation => {
                 let refused = Refused::NotOwner.to_string();
-                self.send(step, from, Message::Forwarded { tag, reply: Err(OpError::NotNamed { refused }) });
+                self.send(step, from, Message::Forwarded { tag, reply: Err(OpError::NoDot { refused }) });
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
                 // Earlier releases do not send the id of the client's connection.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, ..request };
-                self.ask(step, Waiter::Peer { node: from, tag }, request);
+                self.handle_request(step, Waiter::Peer { node: from, tag }, request);
             }
-            Message::Forwarded { tag, reply } => self.forwarded(step, tag, from, reply),
-            Message::Sync { tag, table, ask } => self.sync_asked(step, from, tag, (table, ask)),
+            Message::Forwarded { tag, reply } => self.on_forwarded(step, tag, from, reply),
+            Message::Sync { tag, ring_digest, ask } => self.sync_asked(step, from, tag, (ring_digest, ask)),
             Message::Synced { tag, answer } => self.sync_answered(step, from, tag, answer),
         }
     }
 
-    pub(crate) fn link(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
+    pub(crate) fn on_link_change(&mut self, step: &mut Step<'_>, peer: NodeId, up: bool) {
         let known = self.peers.entry(peer).or_default();
         known.linked = up;
         known.may_have_restarted |= !up;
         if up {
-            self.recall_link(step);
+            self.dedup_link(step);
             self.resend(step, peer);
         } else {
             self.link_lost(step, peer);
-            self.sync_lost(step, peer);
+            self.sync_link_lost(step, peer);
         }
         self.hints_link(step, peer, up);
     }
 
     /// Handles a new stream from a peer. Answers on its old stream may be lost, so all open requests are sent again.
-    pub(crate) fn arrived(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(crate) fn on_peer_stream(&mut self, step: &mut Step<'_>, peer: NodeId) {
         self.resend(step, peer);
-        self.sync_ask_again(step, peer);
-        self.scrub_ask_again(step, peer);
-        self.hints_again(step, peer);
+        self.sync_resend(step, peer);
+        self.scrub_resend(step, peer);
+        self.resend_hints(step, peer);
     }
 
-    pub(crate) fn gossiped(&mut self, step: &mut Step<'_>, from: NodeId, incarnation: Incarnation, data: &[u8]) {
+    pub(crate) fn on_gossip(&mut self, step: &mut Step<'_>, from: NodeId, incarnation: Incarnation, data: &[u8]) {
         let Some(membership) = &mut self.membership else { return };
         let mut datagrams = Vec::new();
         if let Err(dropped) = membership.datagram(step.now, from, incarnation, data, &mut datagrams) {
-            self.figures.gossip_dropped[dropped as usize] += 1;
+            self.stats.gossip_dropped[dropped as usize] += 1;
         }
         step.datagrams(datagrams);
     }

@@ -4,9 +4,9 @@ use crate::cluster::gossip::Dropped;
 
 /// Counters since the process started, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct Stats {
     /// Writes that were sent again with a later timestamp.
-    pub restamps: u64,
+    pub retimestamps: u64,
     /// Requests forwarded to an owner.
     pub forwards: u64,
     /// Full records requested because digests differed, or because an owner did not return its record.
@@ -22,13 +22,13 @@ pub struct Figures {
     /// Stored hints that counted towards a sloppy quorum.
     pub hints_counted: u64,
     /// Requests to a fallback node to store a hint for an owner.
-    pub stand_ins: u64,
+    pub fallbacks: u64,
     /// Hints that were delivered and acknowledged.
     pub hints_replayed: u64,
     /// Hints that were dropped without delivery, by [`HintDropped`] reason.
     pub hints_dropped: [u64; HintDropped::ALL.len()],
     /// Invalid messages, such as those from unknown nodes or with oversized keys.
-    pub nonsense: u64,
+    pub invalid_messages: u64,
     /// Requests that were refused because the peer has a different ring in the same epoch.
     pub forks: u64,
     /// Gossip datagrams that had a valid MAC but were dropped, by [`Dropped`] reason.
@@ -64,7 +64,7 @@ pub struct Load {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HintDropped {
     /// The stored hints reached their size limit, or the hint jobs reached their count limit.
-    NoRoom,
+    NoSpace,
     /// The local store refused the hint, or this node is itself the owner and its store refused the write.
     Store,
     /// The stored hint is corrupt.
@@ -77,13 +77,13 @@ pub enum HintDropped {
 
 impl HintDropped {
     /// All reasons, in the order of [`Stats::hints_dropped`].
-    pub const ALL: [Self; 5] = [Self::NoRoom, Self::Store, Self::Damaged, Self::Refused, Self::Removed];
+    pub const ALL: [Self; 5] = [Self::NoSpace, Self::Store, Self::Damaged, Self::Refused, Self::Removed];
 
     /// The label in metrics and human-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::NoRoom => "no_room",
+            Self::NoSpace => "no_room",
             Self::Store => "store",
             Self::Damaged => "damaged",
             Self::Refused => "refused",

@@ -1,6 +1,6 @@
 //! A test cluster: a few nodes with in-memory disks, and a network that delivers in order unless a test cuts it.
 
-use super::{Node, NodeOptions, SyncFigures};
+use super::{Node, NodeOptions, SyncStats};
 use crate::cluster::gossip::GossipSettings;
 use crate::cluster::{Entry, LEVEL, State};
 use crate::index::digest::{Age, Range};
@@ -13,12 +13,12 @@ use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::exchange::Work;
 use crate::protocol::job::{Done, Job, MoveJob, MoveWork, WriteJob};
 use crate::protocol::message::{Message, WriteOutcome};
-use crate::replica::absorb;
-use crate::testing::{Disk, PARTITION_BITS, Rules, formed, job, key, version};
+use crate::replica::merge_writes;
+use crate::testing::{Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-pub(super) struct Town {
+pub(super) struct TestCluster {
     pub(super) state: State,
     pub(super) nodes: BTreeMap<NodeId, (Node, Disk)>,
     pub(super) now: Now,
@@ -33,18 +33,18 @@ pub(super) struct Town {
     pub(super) records_read: usize,
     pub(super) replies: Vec<(Ticket, Reply)>,
     /// Resolver faults, by node.
-    pub(super) rules: BTreeMap<NodeId, Rules>,
+    pub(super) rules: BTreeMap<NodeId, FakeResolver>,
     /// If set, jobs that drop a partition do not complete by themselves. Their outcomes are queued here.
     pub(super) drops: Option<Vec<(NodeId, PartitionId, Done)>>,
 }
 
-const BIRTH_MS: u64 = 1_800_000_000_000;
+const START_MS: u64 = 1_800_000_000_000;
 
-impl Town {
+impl TestCluster {
     pub(super) fn new(limits: &Limits) -> Self {
         let state = formed(3, (3, 2, 2));
-        let now = Now { mono_us: 0, wall_ms: BIRTH_MS };
-        let mut town = Self {
+        let now = Now { mono_us: 0, wall_ms: START_MS };
+        let mut cluster = Self {
             nodes: BTreeMap::new(),
             now,
             wire: VecDeque::new(),
@@ -58,28 +58,29 @@ impl Town {
             state,
         };
         for id in 1..=3 {
-            let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-            let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure: Vec::new() });
-            town.nodes.insert(NodeId(id), (node, Disk::default()));
+            let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+            let node =
+                Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified: Vec::new() });
+            cluster.nodes.insert(NodeId(id), (node, Disk::default()));
         }
         for id in [1, 2, 3].map(NodeId) {
-            town.feed(id, Input::Cluster(Arc::new(town.state.clone())));
+            cluster.feed(id, Input::Cluster(Arc::new(cluster.state.clone())));
             for peer in [1, 2, 3].map(NodeId).into_iter().filter(|peer| *peer != id) {
-                town.link(id, peer);
+                cluster.link(id, peer);
             }
         }
-        town
+        cluster
     }
 
     /// Adds a node to the cluster, and requests a ring change that gives it partitions.
     pub(super) fn join(&mut self, id: u64, limits: &Limits) {
         let member = formed(id, (3, 2, 2)).members.remove(&NodeId(id)).expect("the new member");
         self.state.members.insert(NodeId(id), member);
-        self.state.asked += 1;
-        let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure: Vec::new() });
+        self.state.requested_changes += 1;
+        let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified: Vec::new() });
         self.nodes.insert(NodeId(id), (node, Disk::default()));
-        self.tell();
+        self.publish_state();
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
             self.link(peer, NodeId(id));
             self.link(NodeId(id), peer);
@@ -87,10 +88,10 @@ impl Town {
     }
 
     /// Restarts a node with the same disk.
-    pub(super) fn start_again(&mut self, id: u64, limits: &Limits) {
-        let (opening, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
-        let unsure = crate::replica::scrub::unsure(self.disk(id)).expect("the disk reads");
-        let node = Node::new(NodeOptions { me: NodeId(id), opening, limits, gossip, seed: id, unsure });
+    pub(super) fn restart(&mut self, id: u64, limits: &Limits) {
+        let (boot_id, gossip, limits) = (u128::from(id), GossipSettings::default(), limits.clone());
+        let unverified = crate::replica::scrub::unsure(self.disk(id)).expect("the disk reads");
+        let node = Node::new(NodeOptions { me: NodeId(id), boot_id, limits, gossip, seed: id, unverified });
         self.nodes.get_mut(&NodeId(id)).expect("a node of the cluster").0 = node;
         self.feed(NodeId(id), Input::Cluster(Arc::new(self.state.clone())));
         for peer in self.nodes.keys().copied().filter(|peer| peer.0 != id).collect::<Vec<_>>() {
@@ -112,16 +113,16 @@ impl Town {
     }
 
     /// Sends the current cluster state to all nodes.
-    pub(super) fn tell(&mut self) {
+    pub(super) fn publish_state(&mut self) {
         let state = Arc::new(self.state.clone());
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.disk(id.0).digests(|digests| digests.learn(self.state.all_copies_max()));
+            self.disk(id.0).digests(|digests| digests.set_keyspaces(self.state.all_copies_max()));
             self.feed(id, Input::Cluster(Arc::clone(&state)));
         }
     }
 
     /// Applies the entry that the leader of the epoch log would propose next.
-    pub(super) fn lead(&mut self) {
+    pub(super) fn apply_due(&mut self) {
         let due = self.state.due().expect("an entry is due");
         self.apply(&due);
     }
@@ -134,12 +135,12 @@ impl Town {
     pub(super) fn write(&mut self, id: u64, name: &str, at: u64) {
         let version = Version { epoch: self.state.epoch, ..version(id, at, Hlc(at), Some("v")) };
         let jobs = [WriteJob { fresh: false, ..job(&key(name), version) }];
-        let rules = self.rules.get(&NodeId(id)).copied().unwrap_or(Rules::Work);
-        assert_eq!(absorb(self.disk(id).ports(&rules), &jobs).0, [WriteOutcome::Held]);
+        let rules = self.rules.get(&NodeId(id)).copied().unwrap_or(FakeResolver::Work);
+        assert_eq!(merge_writes(self.disk(id).ports(&rules), &jobs).0, [WriteOutcome::Stored]);
     }
 
     pub(super) fn feed(&mut self, id: NodeId, input: Input) {
-        let rules = self.rules.get(&id).copied().unwrap_or(Rules::Work);
+        let rules = self.rules.get(&id).copied().unwrap_or(FakeResolver::Work);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let (node, disk) = self.nodes.get_mut(&id).expect("a node of the cluster");
@@ -149,7 +150,7 @@ impl Town {
                 match effect {
                     Effect::Send { to, message } => self.wire.push_back((id, to, message)),
                     Effect::Disk(job) => {
-                        let reads_records = matches!(&job, Job::Compare(job) if !matches!(job.work, Work::Sums(_)));
+                        let reads_records = matches!(&job, Job::Compare(job) if !matches!(job.work, Work::Digests(_)));
                         self.records_read += usize::from(reads_records);
                         match (&mut self.drops, &job) {
                             (Some(drops), Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) => {
@@ -181,13 +182,13 @@ impl Town {
     /// Appends an entry to the epoch log, and publishes the new state at once. A refused entry changes nothing.
     pub(super) fn apply(&mut self, entry: &Entry) {
         if self.state.apply(entry).is_ok() {
-            self.tell();
+            self.publish_state();
         }
         self.deliver();
     }
 
     /// Advances time in steps of 100 ms. Each step ticks all nodes and delivers their messages.
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(super) fn advance(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(100) {
             self.now.mono_us += 100_000;
             self.now.wall_ms += 100;
@@ -203,12 +204,12 @@ impl Town {
         self.deliver();
     }
 
-    pub(super) fn figures(&self, id: u64) -> SyncFigures {
-        self.nodes[&NodeId(id)].0.sync_figures()
+    pub(super) fn stats(&self, id: u64) -> SyncStats {
+        self.nodes[&NodeId(id)].0.sync_stats()
     }
 
     pub(super) fn are_equal(&self) -> bool {
-        let sums = |id: u64, partition| {
+        let digests_of = |id: u64, partition| {
             let range = |age| Range {
                 partition: PartitionId(partition),
                 copies_min: 3,
@@ -217,8 +218,8 @@ impl Town {
                 purged: Epoch(0),
                 closed: Epoch(0),
             };
-            self.disk(id).digests(|digests| Age::ALL.map(|age| digests.sums(range(age))))
+            self.disk(id).digests(|digests| Age::ALL.map(|age| digests.bucket_digests(range(age))))
         };
-        (0..1 << PARTITION_BITS).all(|p| sums(1, p) == sums(2, p) && sums(2, p) == sums(3, p))
+        (0..1 << PARTITION_BITS).all(|p| digests_of(1, p) == digests_of(2, p) && digests_of(2, p) == digests_of(3, p))
     }
 }

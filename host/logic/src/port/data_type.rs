@@ -32,7 +32,7 @@ pub trait DataTypes: Send + Sync {
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the query or fails.
-    fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError>;
+    fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
     /// Attributes a failed operation to its key hash and its connection ([`Request::connection`]). Failures of a single
     /// client or key must not put the data type in quarantine for all others.
@@ -64,7 +64,7 @@ pub enum TypeError {
     Failed(String),
     /// The node had no memory or no free slot for a plugin instance. A retry may succeed.
     #[error("this node has no capacity to run the data type now: {0}. Try again")]
-    NoRoom(String),
+    NoSpace(String),
     /// The data type with this name failed too often, and is stopped on all nodes.
     #[error(
         "the data type {0} is in quarantine, as it failed too often. Stored values are unchanged. Release it with `mks \

@@ -48,13 +48,13 @@ pub trait StartEngine: Send + Sync {
     ///
     /// # Errors
     /// [`StoreError`] if the engine did not start. The stored data is unchanged.
-    fn start(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Box<dyn GuestEngine>, StoreError>;
+    fn start(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Box<dyn PluginEngine>, StoreError>;
 }
 
 /// A running storage engine plugin. It serves one call at a time.
 ///
 /// If the plugin traps or times out, that call and all later calls fail with [`StoreError::Fatal`].
-pub trait GuestEngine: Send {
+pub trait PluginEngine: Send {
     /// Applies a batch. On return, the whole batch is written to the files, but not yet synced.
     ///
     /// # Errors
@@ -87,7 +87,7 @@ pub trait GuestEngine: Send {
     ///
     /// # Errors
     /// Only [`StoreError::Fatal`].
-    fn figures(&mut self) -> Result<(u64, f64), StoreError>;
+    fn stats(&mut self) -> Result<(u64, f64), StoreError>;
 
     /// Does one bounded step of background work, such as compaction. Returns whether more work is left.
     ///

@@ -8,7 +8,7 @@ mod engine;
 
 pub use adapter::{Adapt, AdaptError, Rows, UNREADABLE, Unpacked};
 pub use data_type::{DataTypes, NewState, TypeError};
-pub use engine::{FileError, Files, GuestEngine, Page, StartEngine};
+pub use engine::{FileError, Files, Page, PluginEngine, StartEngine};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 pub use store::{
     BACK_ROWS, Batch, Change, DiskSpace, Durability, FreeSpace, Read, ShadowState, ShadowStats, Store, StoreError,

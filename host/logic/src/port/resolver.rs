@@ -13,7 +13,7 @@ pub struct ResolverHash(pub [u8; 32]);
 
 impl ResolverHash {
     /// The hash of no plugin. No resolver is called, and all siblings are kept.
-    pub const NOBODY: Self = Self([0; 32]);
+    pub const NONE: Self = Self([0; 32]);
 }
 
 impl core::fmt::Debug for ResolverHash {
@@ -56,9 +56,9 @@ pub enum Role {
     DataType,
     /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings
     /// until the reader's next write replaces them.
-    Merger,
+    ReadMerger,
     /// A resolver that merges values as soon as a write causes a conflict. Each owner calls it by [`Resolve::merge`].
-    Settler,
+    WriteMerger,
 }
 
 impl Role {
@@ -68,21 +68,21 @@ impl Role {
         match self {
             Self::Resolver => "resolver",
             Self::DataType => "data type",
-            Self::Merger => "resolver that merges at read",
-            Self::Settler => "resolver that looks at values at write",
+            Self::ReadMerger => "resolver that merges at read",
+            Self::WriteMerger => "resolver that looks at values at write",
         }
     }
 
     /// Whether owners call the plugin when a write causes a conflict. Otherwise they keep the siblings.
     #[must_use]
-    pub const fn settles(self) -> bool {
-        matches!(self, Self::Resolver | Self::Settler)
+    pub const fn resolves_on_write(self) -> bool {
+        matches!(self, Self::Resolver | Self::WriteMerger)
     }
 
     /// Whether the plugin is called by [`Resolve::merge`]. A read then waits for that call if the owners differ.
     #[must_use]
     pub const fn sees_values(self) -> bool {
-        matches!(self, Self::Merger | Self::Settler)
+        matches!(self, Self::ReadMerger | Self::WriteMerger)
     }
 }
 
@@ -199,7 +199,7 @@ pub trait Resolve: Send + Sync {
     /// # Errors
     /// On a trap, a timeout, a verdict out of range or a missing plugin. The caller then keeps all siblings, so a
     /// failure never discards a version.
-    fn settle(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
+    fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
 
     /// Whether this node has a working copy of the plugin. If not, the node keeps all versions and skips anti-entropy,
     /// which would only find differences that the missing plugin causes.
@@ -256,9 +256,9 @@ pub enum ResolveError {
     Failed(String),
     /// The resolver's result is not valid for the conflict.
     #[error("the resolver gave an invalid answer: {0}")]
-    Nonsense(String),
+    InvalidAnswer(String),
     /// The node had no memory or no free slot for a plugin instance. The resolver is not at fault, and a retry may
     /// succeed.
     #[error("this node has no capacity to run the resolver now: {0}")]
-    NoRoom(String),
+    NoSpace(String),
 }

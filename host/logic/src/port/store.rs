@@ -260,5 +260,5 @@ pub enum FreeSpace {
     Low,
     /// The remaining space is reserved for the epoch log, without which the node stops. The engine may only reclaim
     /// space that needs no copying.
-    Spent,
+    Exhausted,
 }

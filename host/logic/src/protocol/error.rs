@@ -32,7 +32,7 @@ pub enum OpError {
     /// Not enough owners answered in time.
     #[error(
         "{acks} of {owners} owners answered in time{}; the request needs {needed}. {}",
-        stand_ins(*.hints),
+        hints_clause(*.hints),
         if *.write { "The write may be on more of them. To retry, send it to this node again with the same request id" }
         else { "Nothing was changed; the request can be sent again" }
     )]
@@ -41,7 +41,7 @@ pub enum OpError {
     #[error(
         "{acks} of {owners} owners {}{}; the request needs {needed}. The others refused ({refused}). {}",
         if *.write { "stored the write" } else { "answered" },
-        stand_ins(*.hints),
+        hints_clause(*.hints),
         if *.write { "The write is not undone, and may be on more owners. To retry, use the same request id" }
         else { "Nothing was changed" }
     )]
@@ -57,7 +57,7 @@ pub enum OpError {
         "the key has the most siblings that a key may have: {max}, or 16 MiB together. {}. {}",
         if *.acks == 0 && *.causal { "Nothing was written".into() }
         else { alloc::format!("This write is on {acks} owners, and may be on others") },
-        unsettled(*.causal)
+        siblings_advice(*.causal)
     )]
     TooManySiblings { max: u32, acks: u8, needed: u8, owners: u8, causal: bool },
     /// The keyspace's data type rejected the operation or failed. Nothing was written.
@@ -68,7 +68,7 @@ pub enum OpError {
         "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
          the version. Nothing was written; send the write to another node"
     )]
-    NotNamed { refused: String },
+    NoDot { refused: String },
     /// No owner of the key can be reached from this node.
     #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
     NoOwner,
@@ -77,7 +77,7 @@ pub enum OpError {
         "a request with this id is still running on this node, so this one was not started. Send it again later to get \
          the outcome"
     )]
-    UnderWay,
+    InProgress,
     /// It is not known yet whether an earlier attempt applied this data type operation. This attempt was not applied.
     #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
     EarlierAttempt { silent: Vec<NodeId> },
@@ -142,7 +142,7 @@ fn runs(nodes: &[NodeId]) -> String {
 }
 
 /// The advice in the error message for too many siblings.
-const fn unsettled(causal: bool) -> &'static str {
+const fn siblings_advice(causal: bool) -> &'static str {
     if causal {
         "Read the key, merge its siblings, and write the result with the context of that answer"
     } else {
@@ -152,7 +152,7 @@ const fn unsettled(causal: bool) -> &'static str {
 }
 
 /// The clause of an error message that reports how many fallback nodes stored hints.
-fn stand_ins(hints: u8) -> String {
+fn hints_clause(hints: u8) -> String {
     match hints {
         0 => String::new(),
         1 => ", and 1 fallback node keeps a hint".into(),

@@ -3,7 +3,7 @@
 //! A session narrows down the differences in steps: the root digest, the bucket digests, the slice digests of a
 //! [`Sketch`], and the fingerprints of single records. The *initiator* sends the requests, and the *responder* answers.
 
-use crate::index::digest::{Range, Sums};
+use crate::index::digest::{BucketDigests, Range};
 use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
 use crate::model::version::Version;
@@ -17,7 +17,7 @@ pub enum SyncAsk {
     Root {
         range: Range,
         /// A hash of the plugins that resolve conflicts in the range's keyspaces.
-        code: u64,
+        plugin: u64,
         /// The initiator's root digest of the range.
         root: u128,
     },
@@ -30,7 +30,7 @@ pub enum SyncAsk {
         sketches: Vec<Sketch>,
     },
     /// Sends records to the responder, and requests records that the initiator lacks.
-    Mend {
+    Repair {
         range: Range,
         /// The session's hash seed, with which the fingerprints in `wants` were computed.
         nonce: u64,
@@ -59,7 +59,7 @@ pub enum SyncAnswer {
     /// The responder resolves this partition's conflicts with different plugins, so nothing is compared.
     Drift,
     /// The root digests differ. Contains the low 64 bits of each bucket's digest.
-    Sums(Vec<u64>),
+    Digests(Vec<u64>),
     /// The responder's fingerprints in the slices that differ from the initiator's sketches.
     Lists {
         /// One list for each bucket that differs.
@@ -99,7 +99,7 @@ pub enum SyncRefused {
     Store,
     /// The two nodes have different rings in the same epoch. One of them has applied the epoch log incorrectly.
     #[error("its table of owners differs from ours in the same epoch")]
-    OtherTable,
+    RingMismatch,
 }
 
 /// A compact summary of an owner's records in one bucket. Keys are hashed into 2^bits slices, each with one digest.
@@ -109,7 +109,7 @@ pub struct Sketch {
     /// The base-2 logarithm of the number of slices, from 0 to [`SLICE_BITS_MAX`].
     pub bits: u8,
     /// One digest per slice: the wrapping sum of the fingerprints of its records.
-    pub sums: Vec<u64>,
+    pub digests: Vec<u64>,
 }
 
 /// The base-2 logarithm of the maximum number of slices in a bucket. The largest sketch has 32 KiB of digests.
@@ -142,7 +142,7 @@ pub struct Prints {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
     /// Get the bucket digests of a range from memory.
-    Sums(Range),
+    Digests(Range),
     /// Compute the sketches of as many of these buckets as fit into one message.
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the local fingerprints in the slices that differ from the peer's sketches.
@@ -162,7 +162,7 @@ pub enum Work {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
     /// The bucket digests of the range. `None`: this node has no digests for that range and epoch.
-    Sums(Option<Sums>),
+    Digests(Option<BucketDigests>),
     /// The sketches of as many buckets as fit into one message, in order, and at least one.
     Sketches(Vec<Sketch>),
     /// The contents of a [`SyncAnswer::Lists`].
@@ -180,7 +180,7 @@ pub enum Found {
 pub fn record_bytes(key: &Key, record: &Record) -> usize {
     let value = |v: &Version| 48 + v.value_bytes();
     let values = record.versions().iter().map(value).sum::<usize>();
-    12 + key.partition_key.len() + key.sort_key.len() + record.past().bytes() + values
+    12 + key.partition_key.len() + key.sort_key.len() + record.superseded().bytes() + values
 }
 
 fn records_bytes(records: &[(Key, Record)]) -> usize {
@@ -194,7 +194,7 @@ impl SyncAsk {
         match self {
             Self::Root { range, .. }
             | Self::Sketches { range, .. }
-            | Self::Mend { range, .. }
+            | Self::Repair { range, .. }
             | Self::Pull { range, .. } => *range,
         }
     }
@@ -204,8 +204,8 @@ impl SyncAsk {
     pub fn bytes(&self) -> usize {
         24 + match self {
             Self::Root { .. } => 24,
-            Self::Sketches { sketches, .. } => sketches.iter().map(|sketch| 4 + 8 * sketch.sums.len()).sum(),
-            Self::Mend { records, wants, after, .. } => {
+            Self::Sketches { sketches, .. } => sketches.iter().map(|sketch| 4 + 8 * sketch.digests.len()).sum(),
+            Self::Repair { records, wants, after, .. } => {
                 after.len() + records_bytes(records) + wants.iter().map(|want| 4 + 8 * want.prints.len()).sum::<usize>()
             }
             Self::Pull { buckets, after, .. } => 2 * buckets.len() + after.len(),
@@ -219,7 +219,7 @@ impl SyncAnswer {
     pub fn bytes(&self) -> usize {
         24 + match self {
             Self::Same | Self::Drift | Self::Refused(_) => 0,
-            Self::Sums(sums) => 8 * sums.len(),
+            Self::Digests(digests) => 8 * digests.len(),
             Self::Lists { lists, .. } => {
                 lists.iter().map(|list| 6 + 2 * list.slices.len() + 8 * list.prints.len()).sum()
             }

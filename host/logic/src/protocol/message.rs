@@ -1,6 +1,6 @@
 //! The messages that nodes exchange to read, write and repair data. The server encodes and sends them.
 
-use crate::cluster::TableDigest;
+use crate::cluster::RingDigest;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
@@ -27,7 +27,7 @@ pub enum Message {
         key: Key,
         version: Version,
         /// The dots that the version supersedes.
-        past: Context,
+        superseded: Context,
         /// Set for a client's write, as opposed to a repair. The owner rejects it if the record has a later timestamp.
         fresh: bool,
         /// The timestamp of the fresh write is final, because a majority stored it. The owner must merge the write even
@@ -35,7 +35,7 @@ pub enum Message {
         ordered: bool,
         /// The digest of the coordinator's ring in the version's epoch. Only checked for fresh writes, because a
         /// repaired version may be older than any known ring.
-        table: TableDigest,
+        ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
         /// If a data type operation produced the version: the receipt that the owner stores with the version.
@@ -43,7 +43,7 @@ pub enum Message {
     },
     /// The coordinator of a retry asks an owner whether it has a receipt for a data type operation. The answer is
     /// [`Message::Written`]. See `node::requests::dedup`.
-    Recall {
+    Dedup {
         tag: Tag,
         key: Key,
         /// Identifies the operation.
@@ -52,24 +52,21 @@ pub enum Message {
         claim: Hlc,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
-    Keep {
+    StoreHint {
         tag: Tag,
         /// The owner to which the fallback node must deliver the hint.
         owner: NodeId,
         key: Key,
         version: Version,
         /// The dots that the version supersedes.
-        past: Context,
+        superseded: Context,
         /// The digest of the coordinator's ring in the version's epoch.
-        table: TableDigest,
+        ring_digest: RingDigest,
         /// The durability that the fallback node must reach before it acknowledges.
         durability: Durability,
     },
     /// The answer to [`Message::Write`], [`Message::Dedup`] and [`Message::StoreHint`].
-    Written {
-        tag: Tag,
-        outcome: WriteOutcome,
-    },
+    Written { tag: Tag, outcome: WriteOutcome },
     /// The coordinator reads a record from an owner.
     Read {
         tag: Tag,
@@ -77,29 +74,23 @@ pub enum Message {
         /// The coordinator's epoch.
         epoch: Epoch,
         /// The digest of the coordinator's ring in `epoch`.
-        table: TableDigest,
+        ring_digest: RingDigest,
         /// Whether to return the whole record or its digest.
         want: Want,
     },
     /// The answer to [`Message::Read`].
-    Found {
-        tag: Tag,
-        outcome: ReadOutcome,
-    },
+    Found { tag: Tag, outcome: ReadOutcome },
     /// The coordinator reads a page of records from an owner.
     List {
         tag: Tag,
         /// The coordinator's epoch.
         epoch: Epoch,
         /// The digest of the coordinator's ring in `epoch`.
-        table: TableDigest,
+        ring_digest: RingDigest,
         ask: PageAsk,
     },
     /// The answer to [`Message::List`].
-    Listed {
-        tag: Tag,
-        outcome: PageOutcome,
-    },
+    Listed { tag: Tag, outcome: PageOutcome },
     /// A node that does not own the key passes the client's request to an owner. A request is forwarded once at most.
     Forward {
         tag: Tag,
@@ -111,22 +102,16 @@ pub enum Message {
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
-    Forwarded {
-        tag: Tag,
-        reply: Reply,
-    },
+    Forwarded { tag: Tag, reply: Reply },
     /// A request of an anti-entropy session, in which an owner compares its records with another owner.
     Sync {
         tag: Tag,
         /// The digest of the sender's ring in the epoch of the request.
-        table: TableDigest,
+        ring_digest: RingDigest,
         ask: SyncAsk,
     },
     /// The answer to [`Message::Sync`].
-    Synced {
-        tag: Tag,
-        answer: SyncAnswer,
-    },
+    Synced { tag: Tag, answer: SyncAnswer },
 }
 
 impl Message {
@@ -134,7 +119,7 @@ impl Message {
     #[must_use]
     pub const fn tag(&self) -> Tag {
         match self {
-            Self::Write { tag, .. } | Self::Keep { tag, .. } | Self::Recall { tag, .. } => *tag,
+            Self::Write { tag, .. } | Self::StoreHint { tag, .. } | Self::Dedup { tag, .. } => *tag,
             Self::Read { tag, .. } | Self::List { tag, .. } | Self::Forward { tag, .. } | Self::Sync { tag, .. } => {
                 *tag
             }
@@ -149,8 +134,8 @@ impl Message {
         match self {
             Self::Written { .. } | Self::Found { .. } | Self::Forwarded { .. } | Self::Synced { .. } => true,
             Self::Listed { .. } => true,
-            Self::Write { .. } | Self::Keep { .. } | Self::Read { .. } | Self::List { .. } => false,
-            Self::Recall { .. } | Self::Forward { .. } | Self::Sync { .. } => false,
+            Self::Write { .. } | Self::StoreHint { .. } | Self::Read { .. } | Self::List { .. } => false,
+            Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } => false,
         }
     }
 }
@@ -168,9 +153,9 @@ pub enum Want {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
-    Held,
+    Stored,
     /// The local store has stored the version and allocated its dot. Peers never send this outcome.
-    Minted {
+    DotAllocated {
         /// The counter of the allocated dot.
         counter: u64,
     },
@@ -182,17 +167,17 @@ pub enum WriteOutcome {
         state: Bytes,
         /// The dots of the versions that the operation started from, in the store and in the quorum read. The new
         /// version replaces those versions.
-        past: Context,
+        superseded: Context,
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
     /// The answer to [`Message::Dedup`]: the dot of a version that contains the operation, and the owner's record.
     /// `None`: the owner has no receipt for the operation.
-    Recalled(Option<(Dot, Record)>),
+    DedupAnswer(Option<(Dot, Record)>),
     /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),
     /// The record has a later timestamp than this client write. The coordinator must retry with a greater timestamp.
-    StaleStamp {
+    StaleTimestamp {
         /// The latest timestamp in the record.
         latest: Hlc,
     },
@@ -208,8 +193,8 @@ pub enum WriteOutcome {
 impl WriteOutcome {
     /// Whether the owner has stored the write.
     #[must_use]
-    pub const fn is_held(&self) -> bool {
-        matches!(self, Self::Held | Self::Minted { .. } | Self::Applied { .. } | Self::Recalled(Some(_)))
+    pub const fn is_stored(&self) -> bool {
+        matches!(self, Self::Stored | Self::DotAllocated { .. } | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }
 
@@ -250,7 +235,7 @@ pub enum Refused {
     UnknownKeyspace,
     /// The write's timestamp and the coordinator's wall clock are both too far ahead of the owner's wall clock.
     #[error("the coordinator's clock is ahead of its own")]
-    StampFromFuture,
+    TimestampFromFuture,
     /// The value does not match the coordinator's checksum.
     #[error("the value arrived damaged")]
     Damaged,
@@ -279,16 +264,16 @@ pub enum Refused {
     /// The owner's ring differs from the coordinator's in the same epoch. One of the two nodes has applied the epoch
     /// log incorrectly.
     #[error("its table of owners differs from the coordinator's in the same epoch; the nodes' logs say what to do")]
-    OtherTable,
+    RingMismatch,
 }
 
 impl Refused {
     /// Whether the same request may succeed later.
     #[must_use]
-    pub fn passes(self) -> bool {
+    pub fn is_transient(self) -> bool {
         match self {
-            Self::UnknownKeyspace | Self::StampFromFuture | Self::Busy => true,
-            Self::DiskFull | Self::Store | Self::DamagedRecord | Self::HintsFull | Self::OtherTable => true,
+            Self::UnknownKeyspace | Self::TimestampFromFuture | Self::Busy => true,
+            Self::DiskFull | Self::Store | Self::DamagedRecord | Self::HintsFull | Self::RingMismatch => true,
             Self::NotOwner | Self::Damaged | Self::Closed => false,
             Self::TooManySiblings | Self::ContextTooLarge => false,
         }

@@ -27,7 +27,7 @@ pub enum Operation {
     /// Changes a value by an operation of the keyspace's data type.
     Apply { key: Key, operation: Bytes },
     /// Queries a value through the keyspace's data type. An empty query returns the whole value.
-    View { key: Key, question: Bytes },
+    View { key: Key, query: Bytes },
     /// Reads one page of a range or a scan.
     List(Listing),
     /// Waits for changes of a partition, or reads them.
@@ -142,7 +142,7 @@ impl Operation {
             Self::Get { key } | Self::Delete { key } => Target::Key(key, None),
             Self::Put { key, value } => Target::Key(key, Some(value)),
             Self::Apply { key, operation } => Target::Key(key, Some(operation)),
-            Self::View { key, question } => Target::Key(key, Some(question)),
+            Self::View { key, query } => Target::Key(key, Some(query)),
             Self::Batch { items } => Target::Items(items),
             Self::List(listing) => Target::Span(&listing.span),
             Self::Watch(poll) => Target::Span(&poll.span),

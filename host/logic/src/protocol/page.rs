@@ -31,7 +31,7 @@ impl Span {
     pub fn of_sort_keys(key: &Key, partition_bits: u8, from: &[u8], to: Option<&[u8]>) -> Self {
         let key = Key { sort_key: Bytes::new(), ..key.clone() };
         let prefix = key.engine_key(partition_bits);
-        let end = to.map_or_else(|| behind(&prefix), |to| [&prefix, to].concat().into());
+        let end = to.map_or_else(|| prefix_end(&prefix), |to| [&prefix, to].concat().into());
         Self {
             keyspace: key.keyspace,
             partition: key.place(partition_bits).partition,
@@ -60,7 +60,7 @@ impl Span {
 
     /// Whether the engine key is within the span's bounds and belongs to its keyspace.
     #[must_use]
-    pub fn holds(&self, engine_key: &[u8]) -> bool {
+    pub fn contains(&self, engine_key: &[u8]) -> bool {
         let keyspace = engine_key.get(4..8).is_some_and(|bytes| bytes == self.keyspace.0.to_be_bytes());
         keyspace && self.start[..] <= *engine_key && *engine_key < self.end[..]
     }
@@ -99,12 +99,12 @@ pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
 
 /// The exclusive upper bound of all engine keys with the partition key of `engine_key`. The argument needs no sort key.
 #[must_use]
-pub fn behind_partition_key(engine_key: &[u8]) -> Option<Bytes> {
-    partition_key_end(engine_key).map(|end| behind(&engine_key[..end]))
+pub fn after_partition_key(engine_key: &[u8]) -> Option<Bytes> {
+    partition_key_end(engine_key).map(|end| prefix_end(&engine_key[..end]))
 }
 
 /// The exclusive upper bound of all engine keys with `prefix`, which must end with the terminator of a partition key.
-fn behind(prefix: &[u8]) -> Bytes {
+fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
         *last += 1;
@@ -211,12 +211,12 @@ impl Page {
 /// The size of a record's values and superseded dots, in bytes.
 #[must_use]
 pub fn record_bytes(record: &Record) -> usize {
-    record.past().bytes() + record.versions().iter().map(Version::value_bytes).sum::<usize>()
+    record.superseded().bytes() + record.versions().iter().map(Version::value_bytes).sum::<usize>()
 }
 
 /// Hashes a record with its key. Owners treat records with equal fingerprints as equal.
 #[must_use]
-pub fn print(engine_key: &[u8], record: &Record) -> u64 {
+pub fn fingerprint(engine_key: &[u8], record: &Record) -> u64 {
     xxh3_64_with_seed(&record.digest().to_le_bytes(), xxh3_64(engine_key))
 }
 
@@ -238,14 +238,14 @@ mod tests {
         ) {
             let span = Span::of_sort_keys(&key(&p, b"ignored"), PARTITION_BITS, &from, to.as_deref());
             let wanted = s >= from && to.as_ref().is_none_or(|to| s < *to);
-            prop_assert_eq!(span.holds(&key(&p, &s).engine_key(PARTITION_BITS)), wanted);
-            prop_assert!(other == p || !span.holds(&key(&other, &s).engine_key(PARTITION_BITS)));
+            prop_assert_eq!(span.contains(&key(&p, &s).engine_key(PARTITION_BITS)), wanted);
+            prop_assert!(other == p || !span.contains(&key(&other, &s).engine_key(PARTITION_BITS)));
         }
 
         #[test]
         fn the_end_of_a_partition_key_separates_it_from_the_next(p: Vec<u8>, a: Vec<u8>, b: Vec<u8>) {
             let (one, other) = (key(&p, &a).engine_key(PARTITION_BITS), key(&p, &b).engine_key(PARTITION_BITS));
-            let end = behind_partition_key(&one).expect("an engine key has a partition key");
+            let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
             // The next partition key usually hashes to another bucket. Within the same bucket, it must not sort before
@@ -264,7 +264,7 @@ mod tests {
             let at = at % keys.len();
             let (read, rest) = span.split(&span.after(&keys[at]));
             for (i, key) in keys.iter().enumerate() {
-                prop_assert_eq!((read.holds(key), rest.holds(key)), (i <= at, i > at));
+                prop_assert_eq!((read.contains(key), rest.contains(key)), (i <= at, i > at));
             }
         }
     }

@@ -17,10 +17,10 @@ const ENTRY_BYTES: usize = 12;
 /// One read in 4 billion gets another key's timestamp by a hash collision. That read may time out, but is never stale.
 const HASH_BITS: u32 = 36;
 /// Enough bits for timestamps until the year 2248.
-const STAMP_BITS: u32 = 59;
-const STAMP_MAX: u64 = (1 << STAMP_BITS) - 1;
+const TIMESTAMP_BITS: u32 = 59;
+const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
 /// [`Session::evicted`] keeps the upper 32 bits of a timestamp, which gives a resolution of two seconds.
-const EVICTED_SHIFT: u32 = STAMP_BITS - u32::BITS;
+const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -55,7 +55,7 @@ impl Session {
     }
 
     fn note(&mut self, mut entry: Entry) {
-        entry.latest = entry.latest.min(Hlc(STAMP_MAX));
+        entry.latest = entry.latest.min(Hlc(TIMESTAMP_MAX));
         if let Some(at) = self.entries.iter().position(|listed| listed.hash == entry.hash) {
             let before = self.entries.remove(at);
             entry.wrote |= before.wrote;
@@ -88,12 +88,12 @@ impl Session {
         key: Option<&Key>,
         asked: Option<u8>,
     ) -> Option<u8> {
-        let evicted_are_everywhere = u64::from(self.evicted) << EVICTED_SHIFT <= state.sealed(partition).clock.0;
+        let evicted_are_everywhere = u64::from(self.evicted) << EVICTED_SHIFT <= state.watermark(partition).clock.0;
         let knows_key = key.is_some_and(|key| evicted_are_everywhere || self.latest(key).is_some());
         if knows_key && last_write_wins(state, keyspace) {
             return asked;
         }
-        let tables = state.tables(partition, keyspace);
+        let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
         // The keyspace's R follows changes of N, so prefer it if it is large enough.
@@ -102,7 +102,7 @@ impl Session {
 
     /// The timestamp that a read of this key must reach, and that a write must exceed.
     #[must_use]
-    pub fn floor(&self, state: &State, key: &Key) -> Hlc {
+    pub fn timestamp_min(&self, state: &State, key: &Key) -> Hlc {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
     }
 
@@ -111,7 +111,7 @@ impl Session {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.evicted.to_le_bytes().to_vec();
         for Entry { hash, wrote, latest } in &self.entries {
-            let packed = u128::from(hash << 1 | u64::from(*wrote)) << STAMP_BITS | u128::from(latest.0);
+            let packed = u128::from(hash << 1 | u64::from(*wrote)) << TIMESTAMP_BITS | u128::from(latest.0);
             bytes.extend_from_slice(&packed.to_le_bytes()[..ENTRY_BYTES]);
         }
         bytes
@@ -124,8 +124,8 @@ impl Session {
         let (entries, []) = rest.as_chunks::<ENTRY_BYTES>() else { return None };
         let entry = |bytes: &[u8; ENTRY_BYTES]| {
             let packed = bytes.iter().rfold(0, |packed, byte| packed << 8 | u128::from(*byte));
-            let head = (packed >> STAMP_BITS) as u64;
-            Entry { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & STAMP_MAX) }
+            let head = (packed >> TIMESTAMP_BITS) as u64;
+            Entry { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & TIMESTAMP_MAX) }
         };
         (entries.len() <= KEYS_MAX)
             .then(|| Self { entries: entries.iter().map(entry).collect(), evicted: u32::from_le_bytes(*evicted) })
@@ -157,7 +157,7 @@ mod tests {
         session.wrote(&key("written"), Hlc(7));
         session.read(&key("written"), Hlc(7));
         assert_eq!(
-            (quorum(&session, &state, &key("written")), session.floor(&state, &key("written"))),
+            (quorum(&session, &state, &key("written")), session.timestamp_min(&state, &key("written"))),
             (Some(1), Hlc(7))
         );
         read_others(&mut session);
@@ -172,7 +172,7 @@ mod tests {
         session.wrote(&cart, Hlc(7));
         assert_eq!(quorum(&session, &formed(3, (3, 1, 1)), &cart), Some(3));
         assert_eq!(quorum(&session, &formed(3, (3, 2, 2)), &cart), None);
-        assert_eq!(session.floor(&formed(3, (3, 2, 2)), &cart), Hlc::ZERO);
+        assert_eq!(session.timestamp_min(&formed(3, (3, 2, 2)), &cart), Hlc::ZERO);
     }
 
     proptest! {

@@ -43,7 +43,7 @@ impl Cursor {
     /// Whether the watcher follows an owner, and has all existing keys that it requested.
     #[must_use]
     pub const fn is_live(&self) -> bool {
-        matches!(self.since, Since::Sealed(_))
+        matches!(self.since, Since::Watermark(_))
     }
 }
 
@@ -55,7 +55,7 @@ pub enum Since {
     /// All changes: the watcher needs every existing key.
     Ever,
     /// The changes after this epoch, a GC watermark. All owners have the writes up to it, and accept no further ones.
-    Sealed(Epoch),
+    Watermark(Epoch),
 }
 
 /// A position in the change log of one process.

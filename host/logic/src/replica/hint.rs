@@ -77,14 +77,14 @@ impl Hint {
     pub fn bytes(&self) -> u64 {
         let Key { partition_key, sort_key, .. } = &self.key;
         let value = self.version.value_bytes();
-        (KEY_BYTES + 70 + partition_key.len() + sort_key.len() + value + self.past.bytes()) as u64
+        (KEY_BYTES + 70 + partition_key.len() + sort_key.len() + value + self.superseded.bytes()) as u64
     }
 
     /// Encodes the hint for the store.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let Key { keyspace, partition_key, sort_key } = &self.key;
-        let record = Record::of(self.version.clone()).with_past(&self.past).encode();
+        let record = Record::of(self.version.clone()).with_superseded(&self.superseded).encode();
         let mut out = Vec::with_capacity(21 + partition_key.len() + sort_key.len() + record.len());
         out.put_u8(if self.counted { FORMAT_COUNTED } else { FORMAT });
         out.put_u32(keyspace.0);
@@ -118,9 +118,9 @@ impl Hint {
         if rest.try_get_u64().ok()? != xxh3_64_with_seed(head, id.hash()) {
             return None;
         }
-        let (mut versions, past) = Record::decode(&rest).ok()?.into_parts();
+        let (mut versions, superseded) = Record::decode(&rest).ok()?.into_parts();
         let version = versions.pop().filter(|_| versions.is_empty())?;
-        Some(Self { id, key: Key { keyspace, partition_key, sort_key }, version, past, counted })
+        Some(Self { id, key: Key { keyspace, partition_key, sort_key }, version, superseded, counted })
     }
 }
 
@@ -144,7 +144,7 @@ pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
             HintWork::Drop(ids) => waiting.batch.extend(ids.iter().map(removal)),
             HintWork::Count | HintWork::Load { .. } | HintWork::Forget { .. } => {
                 flush(store, &mut waiting, &mut outcomes);
-                outcomes.push(look(store, work).unwrap_or_else(|error| HintOutcome::Refused(refusal(&error))));
+                outcomes.push(run_unbatched(store, work).unwrap_or_else(|error| HintOutcome::Refused(refusal(&error))));
                 continue;
             }
         }
@@ -187,7 +187,7 @@ fn flush(store: &dyn Store, waiting: &mut Waiting<'_>, outcomes: &mut Vec<HintOu
     }));
 }
 
-fn look(store: &dyn Store, work: &HintWork) -> Result<HintOutcome, StoreError> {
+fn run_unbatched(store: &dyn Store, work: &HintWork) -> Result<HintOutcome, StoreError> {
     match work {
         HintWork::Load { owner, after, count_max, bytes_max } => load(store, *owner, *after, *count_max, *bytes_max),
         HintWork::Forget { owner } => forget(store, *owner),
@@ -264,17 +264,17 @@ mod tests {
     use crate::model::version::Version;
     use crate::protocol::job::{JobId, WriteJob};
     use crate::protocol::message::Refused;
-    use crate::replica::absorb;
-    use crate::testing::{Disk, Rules, job, key, version};
+    use crate::replica::merge_writes;
+    use crate::testing::{Disk, FakeResolver, job, key, version};
     use proptest::prelude::*;
 
     fn hint(owner: u64, counter: u64, value: &str) -> Hint {
         let version = version(1, counter, Hlc(counter), Some(value));
         let Version { dot, written, epoch, .. } = version.clone();
         let (owner, partition) = (NodeId(owner), PartitionId(3));
-        let past = (1..counter % 4).map(|i| Dot { node: NodeId(7), counter: 2 * i, ..dot }).collect();
+        let superseded = (1..counter % 4).map(|i| Dot { node: NodeId(7), counter: 2 * i, ..dot }).collect();
         let id = HintId { owner, partition, epoch, written, dot };
-        Hint { id, key: key("k"), version, past, counted: false }
+        Hint { id, key: key("k"), version, superseded, counted: false }
     }
 
     fn keep(hint: Hint) -> HintWork {
@@ -328,18 +328,18 @@ mod tests {
             }).collect();
             let (plain, replayed) = (Disk::default(), Disk::default());
             let mut newer = 100;
-            absorb(plain.ports(&Rules::Work), &jobs);
+            merge_writes(plain.ports(&FakeResolver::Work), &jobs);
             for (at, count, write) in steps {
                 if write {
                     newer += 1;
                     let fresh = job(&key("k"), version(2, newer, Hlc(newer), Some("newer")));
-                    absorb(plain.ports(&Rules::Work), std::slice::from_ref(&fresh));
-                    absorb(replayed.ports(&Rules::Work), &[fresh]);
+                    merge_writes(plain.ports(&FakeResolver::Work), std::slice::from_ref(&fresh));
+                    merge_writes(replayed.ports(&FakeResolver::Work), &[fresh]);
                 }
                 let from = at.index(jobs.len());
-                absorb(replayed.ports(&Rules::Work), &jobs[from..jobs.len().min(from + count)]);
+                merge_writes(replayed.ports(&FakeResolver::Work), &jobs[from..jobs.len().min(from + count)]);
             }
-            absorb(replayed.ports(&Rules::Work), &jobs);
+            merge_writes(replayed.ports(&FakeResolver::Work), &jobs);
             prop_assert_eq!(plain.record(&key("k")), replayed.record(&key("k")));
         }
     }

@@ -16,8 +16,8 @@ use super::ports::Ports;
 use super::read::{read, refusal};
 use crate::cluster::Shadows;
 use crate::index::digest::{self, Delta};
-use crate::index::dots::Mints;
-use crate::index::metadata::{Outline, Row};
+use crate::index::dots::DotAllocator;
+use crate::index::metadata::{RecordMeta, Row};
 use crate::index::receipt::{self, Receipt};
 use crate::index::tombstones;
 use crate::model::context::Context;
@@ -31,7 +31,7 @@ use crate::port::{
 };
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::replica::shadow::{Gathering, Trial};
+use crate::replica::shadow::{Trial, TrialCollector};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -64,13 +64,13 @@ struct Slot {
     before: Vec<Row>,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
-    past: Context,
+    superseded: Context,
     /// Whether this group added superseded dots.
-    grown: bool,
+    superseded_grew: bool,
     changed: bool,
     jobs: Vec<usize>,
     /// Whether any of the jobs is a client's write, to which the sibling limits apply.
-    asked: bool,
+    from_client: bool,
     failed: Option<Refused>,
     /// The stored versions with their values, loaded on first use.
     stored: Option<Vec<Version>>,
@@ -80,19 +80,19 @@ struct Slot {
 
 /// Counters of one group commit, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct MergeStats {
     /// Keys that had concurrent versions to resolve.
     pub conflicts: u64,
     /// Conflicts for which the resolver gave no valid verdict, so that all siblings were kept.
-    pub unsettled: u64,
+    pub unresolved: u64,
     /// Records written.
     pub written: u64,
 }
 
-impl core::ops::AddAssign for Figures {
+impl core::ops::AddAssign for MergeStats {
     fn add_assign(&mut self, other: Self) {
         self.conflicts += other.conflicts;
-        self.unsettled += other.unsettled;
+        self.unresolved += other.unresolved;
         self.written += other.written;
     }
 }
@@ -103,57 +103,57 @@ impl core::ops::AddAssign for Figures {
 /// [`WriteOutcome::Stored`] means that the batch is committed at the strongest durability that any accepted job
 /// requires. If the store fails, the jobs are refused and nothing is written, except possibly after
 /// [`StoreError::Fatal`].
-pub fn absorb(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, Figures) {
-    let (outcomes, figures, _) = absorb_shadowed(ports, jobs, &Shadows::new());
-    (outcomes, figures)
+pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, MergeStats) {
+    let (outcomes, stats, _) = merge_writes_shadowed(ports, jobs, &Shadows::new());
+    (outcomes, stats)
 }
 
 /// Like [`merge_writes`], but also returns the committed conflicts that shadow plugins should resolve too.
-pub fn absorb_shadowed(
+pub fn merge_writes_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
     shadows: &Shadows,
-) -> (Vec<WriteOutcome>, Figures, Vec<Trial>) {
-    let (mut outcomes, mut figures, mut trials) = absorb_group(ports, jobs, shadows);
+) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
+    let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
         // Retry each job alone, because some may still fit. For example, a new key must not block a delete.
-        figures = Figures::default();
+        stats = MergeStats::default();
         let mut durability = Durability::Os;
         for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
             let quick = WriteJob { durability: Durability::Os, ..job.clone() };
-            let (alone, its, tried) = absorb_group(ports, &[quick], shadows);
+            let (alone, its, tried) = merge_group(ports, &[quick], shadows);
             alone.into_iter().for_each(|of_it| *outcome = of_it);
-            if outcome.is_held() {
+            if outcome.is_stored() {
                 durability = durability.max(job.durability);
             }
-            figures += its;
+            stats += its;
             trials.extend(tried);
         }
         // One fsync makes all retried jobs durable. It takes no longer than an fsync for a single job.
         commit_as(ports.store, durability, Batch::new(), &mut outcomes);
     }
-    (outcomes, figures, trials)
+    (outcomes, stats, trials)
 }
 
 /// Merges the jobs and commits them in one batch, without retries.
-fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<WriteOutcome>, Figures, Vec<Trial>) {
+fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut slots: BTreeMap<Vec<u8>, Slot> = BTreeMap::new();
-    let mut gathering = Gathering::new(shadows);
+    let mut collector = TrialCollector::new(shadows);
     for (i, job) in jobs.iter().enumerate() {
         let key = job.key.engine_key(ports.partition_bits);
         let slot = slots.entry(key).or_insert_with_key(|key| Slot::open(ports, key, i, job));
         // The keyspace's resolver may change between two jobs. The policy of the last job applies.
         slot.policy = job.policy;
         outcomes.push(match &job.apply {
-            Some(apply) => slot.apply(i, job, apply, ports, &mut gathering),
-            None => slot.take(i, job, ports.mints),
+            Some(apply) => slot.apply(i, job, apply, ports, &mut collector),
+            None => slot.add_write(i, job, ports.dots),
         });
     }
-    let mut figures = settle(ports, jobs, &mut slots, &mut gathering);
+    let mut stats = resolve_conflicts(ports, jobs, &mut slots, &mut collector);
     let mut batch = Vec::new();
-    let mut outlines = Vec::new();
+    let mut metas = Vec::new();
     let mut deltas = Vec::new();
     let mut receipts = Vec::new();
     for (key, slot) in &mut slots {
@@ -166,10 +166,10 @@ fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<
             Ok(Some(record)) => {
                 let value = record.encode();
                 batch.push(Change::Put { table: Table::Records, key: Bytes::copy_from_slice(key), value });
-                figures.written += 1;
-                let outline = slot.outline(key, &record, &mut deltas);
-                batch.extend(slot.note(key, &outline));
-                outlines.push((key, outline));
+                stats.written += 1;
+                let meta = slot.meta(key, &record, &mut deltas);
+                batch.extend(slot.index_entry(key, &meta));
+                metas.push((key, meta));
             }
             Err(refused) => {
                 for &i in &slot.jobs {
@@ -181,21 +181,21 @@ fn absorb_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<
     batch.extend(receipt::changes(ports.store, &receipts));
     batch.extend(ports.digests.stage(deltas));
     let committed = commit(ports.store, jobs, batch, &mut outcomes);
-    ports.digests.settle(committed);
+    ports.digests.finish(committed);
     if !committed {
-        figures.written = 0;
+        stats.written = 0;
     }
-    for (key, outline) in outlines {
+    for (key, meta) in metas {
         // After a failed commit the stored record is uncertain, so the next job must read it from the store.
-        if committed { ports.outlines.put(key, outline) } else { ports.outlines.forget(key) }
+        if committed { ports.meta_cache.put(key, meta) } else { ports.meta_cache.forget(key) }
     }
-    let trials = if committed { gathering.trials() } else { Vec::new() };
-    (outcomes, figures, trials)
+    let trials = if committed { collector.trials() } else { Vec::new() };
+    (outcomes, stats, trials)
 }
 
 /// Commits the batch. On failure, turns all successful outcomes into refusals and returns false.
 fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
-    let held = |outcomes: &[WriteOutcome], i: usize| outcomes[i].is_held();
+    let held = |outcomes: &[WriteOutcome], i: usize| outcomes[i].is_stored();
     let durability = (0..jobs.len()).filter(|&i| held(outcomes, i)).map(|i| jobs[i].durability).max();
     commit_as(store, durability.unwrap_or(Durability::Os), batch, outcomes)
 }
@@ -208,7 +208,7 @@ fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: 
     }
     let Err(error) = store.apply(batch, durability) else { return true };
     let refused = refusal(&error);
-    for outcome in outcomes.iter_mut().filter(|o| o.is_held()) {
+    for outcome in outcomes.iter_mut().filter(|o| o.is_stored()) {
         *outcome = WriteOutcome::Refused(refused);
     }
     false
@@ -217,38 +217,38 @@ fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: 
 impl Slot {
     fn open(ports: Ports<'_>, key: &[u8], first: usize, job: &WriteJob) -> Self {
         let copies = ports.digests.copies(job.key.keyspace);
-        let (outline, mut failed) = match ports.outlines.get(key) {
-            Some(outline) => (outline, None),
+        let (meta, mut failed) = match ports.meta_cache.get(key) {
+            Some(meta) => (meta, None),
             None => match read(ports.store, key) {
                 Ok(record) => {
-                    let outline = Outline::of(&record);
-                    ports.outlines.put(key, outline.clone());
-                    (outline, None)
+                    let meta = RecordMeta::of(&record);
+                    ports.meta_cache.put(key, meta.clone());
+                    (meta, None)
                 }
                 // With a single replica, the damaged record can't be restored. So the client's write replaces it.
-                Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (Outline::default(), None),
-                Err(refused) => (Outline::default(), Some(refused)),
+                Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
+                Err(refused) => (RecordMeta::default(), Some(refused)),
             },
         };
         if copies.is_none() {
             // Every record must count in a digest, and an unknown keyspace has no digests to compare.
             failed = Some(Refused::UnknownKeyspace);
         }
-        let candidates = outline.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
-        let Outline { rows: before, past, .. } = outline;
+        let candidates = meta.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
+        let RecordMeta { rows: before, superseded, .. } = meta;
         let (policy, keyspace, jobs) = (job.policy, job.key.keyspace, Vec::new());
-        let (grown, changed, asked, stored, receipts) = (false, false, false, None, Vec::new());
+        let (superseded_grew, changed, from_client, stored, receipts) = (false, false, false, None, Vec::new());
         Self {
             policy,
             keyspace,
             first,
             before,
             candidates,
-            past,
-            grown,
+            superseded,
+            superseded_grew,
             changed,
             jobs,
-            asked,
+            from_client,
             failed,
             stored,
             receipts,
@@ -256,55 +256,59 @@ impl Slot {
     }
 
     /// The latest timestamp among all versions except `dot`.
-    fn latest_beside(&self, dot: Dot) -> Option<Hlc> {
+    fn latest_except(&self, dot: Dot) -> Option<Hlc> {
         self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
     /// Adds the job's version to the record, and keeps the receipt of the operation that produced the version.
-    fn take(&mut self, i: usize, job: &WriteJob, mints: &Mints) -> WriteOutcome {
-        let outcome = self.admit(i, job, mints);
-        if let (Some(id), WriteOutcome::Held) = (job.receipt, &outcome) {
+    fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
+        let outcome = self.admit(i, job, dots);
+        if let (Some(id), WriteOutcome::Stored) = (job.receipt, &outcome) {
             self.receipts.push(Receipt { id, dot: job.version.dot, written: job.version.written });
         }
         outcome
     }
 
     /// Validates the job's version, adds it to the candidates, and removes the versions that it supersedes.
-    fn admit(&mut self, i: usize, job: &WriteJob, mints: &Mints) -> WriteOutcome {
+    fn admit(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         if !job.version.is_intact() {
             return WriteOutcome::Refused(Refused::Damaged);
         }
-        let is_here = |dot: &Dot| self.past.covers(*dot) || self.candidates.iter().any(|c| c.row.dot == *dot);
-        if !job.beside.iter().all(is_here) {
+        let is_here = |dot: &Dot| self.superseded.covers(*dot) || self.candidates.iter().any(|c| c.row.dot == *dot);
+        if !job.required_dots.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
         // A later write has already superseded this version, so its timestamp is irrelevant.
-        if job.mint.is_none() && self.past.covers(job.version.dot) {
-            self.grow(&job.past);
+        if job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
+            self.supersede(&job.superseded);
             self.jobs.push(i);
-            return WriteOutcome::Held;
+            return WriteOutcome::Stored;
         }
         // Check the timestamp even if the version is already here: a hint or a late copy may have delivered it
         // unchecked. Data types are exempt, because timestamps don't order their states.
-        let stands = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
-        if let Some(latest) = self.latest_beside(job.version.dot).filter(stands) {
-            return WriteOutcome::StaleStamp { latest };
+        let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
+        if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
+            return WriteOutcome::StaleTimestamp { latest };
         }
         let mut version = job.version.clone();
-        if let Some(clock) = job.mint {
-            let Some(counter) = mints.next(self.highest(job), clock) else {
+        if let Some(clock) = job.allocate_dot {
+            let Some(counter) = dots.next(self.highest(job), clock) else {
                 return WriteOutcome::Refused(Refused::Damaged);
             };
             version.dot.counter = counter;
         }
         let dot = version.dot;
-        self.grow(&job.past);
-        if !self.past.covers(dot) {
+        self.supersede(&job.superseded);
+        if !self.superseded.covers(dot) {
             self.put(version, job.replaces);
         }
         self.jobs.push(i);
-        self.asked |= job.fresh;
-        if job.mint.is_some() { WriteOutcome::Minted { counter: dot.counter } } else { WriteOutcome::Held }
+        self.from_client |= job.fresh;
+        if job.allocate_dot.is_some() {
+            WriteOutcome::DotAllocated { counter: dot.counter }
+        } else {
+            WriteOutcome::Stored
+        }
     }
 
     /// The highest counter of the job's node and incarnation, in the record or in the job's causal context.
@@ -312,14 +316,14 @@ impl Slot {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
         let living = self.candidates.iter().filter(ours).map(|c| c.row.dot.counter).max();
-        living.max(self.past.highest(node, incarnation)).max(job.past.highest(node, incarnation))
+        living.max(self.superseded.highest(node, incarnation)).max(job.superseded.highest(node, incarnation))
     }
 
     /// Marks these dots as superseded, and removes their versions.
-    fn grow(&mut self, past: &Context) {
-        if self.past.unite(past) {
-            self.candidates.retain(|c| !self.past.covers(c.row.dot));
-            self.grown = true;
+    fn supersede(&mut self, superseded: &Context) {
+        if self.superseded.unite(superseded) {
+            self.candidates.retain(|c| !self.superseded.covers(c.row.dot));
+            self.superseded_grew = true;
             self.changed = true;
         }
     }
@@ -332,7 +336,7 @@ impl Slot {
             Err(at) => self.candidates.insert(at, candidate),
             // The coordinator gave the write a new timestamp, and kept its dot.
             Ok(at) if self.candidates[at].row.written < candidate.row.written => self.candidates[at] = candidate,
-            Ok(at) if replaces && Row { past: 0, ..self.candidates[at].row } != candidate.row => {
+            Ok(at) if replaces && Row { superseded: 0, ..self.candidates[at].row } != candidate.row => {
                 self.candidates[at] = candidate;
             }
             Ok(_) => return,
@@ -345,18 +349,19 @@ impl Slot {
         let only = self.candidates.swap_remove(row);
         if self.policy.causal {
             // Supersede the losers, so that an owner that lacks the winner can't bring them back.
-            self.candidates.drain(..).for_each(|c| self.past.add(c.row.dot));
-            self.grown = true;
+            self.candidates.drain(..).for_each(|c| self.superseded.add(c.row.dot));
+            self.superseded_grew = true;
         }
         // The record changes if the winner is new, or if a stored version lost.
-        self.changed = self.grown || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
+        self.changed =
+            self.superseded_grew || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
         self.candidates.clear();
         self.candidates.push(only);
     }
 
     /// Refuses the jobs if a client's write would exceed [`SIBLINGS_MAX`].
-    fn bound(&mut self) {
-        if self.asked && self.candidates.len() > SIBLINGS_MAX {
+    fn limit_siblings(&mut self) {
+        if self.from_client && self.candidates.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);
         }
     }
@@ -369,19 +374,19 @@ impl Slot {
         if !self.changed {
             return Ok(None);
         }
-        if self.past.is_too_large() {
+        if self.superseded.is_too_large() {
             return Err(Refused::ContextTooLarge);
         }
         let versions = self.versions(ports, key)?;
         self.stored = None;
         let bytes = versions.iter().map(Version::value_bytes).sum::<usize>();
-        if self.asked && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {
+        if self.from_client && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {
             return Err(Refused::TooManySiblings);
         }
         let mut record = Record::default();
         versions.into_iter().for_each(|version| record.insert(version));
         self.candidates.clear();
-        Ok(Some(record.with_past(&self.past)))
+        Ok(Some(record.with_superseded(&self.superseded)))
     }
 
     /// Returns the candidates with their values. Reads missing values from the store.
@@ -398,37 +403,37 @@ impl Slot {
     }
 
     /// Returns the metadata of the new record, and appends its digest changes to `deltas`.
-    fn outline(&self, key: &[u8], record: &Record, deltas: &mut Vec<Delta>) -> Outline {
-        let outline = Outline::of(record);
-        digest::difference(key, self.keyspace, &self.before, &outline.rows, deltas);
-        outline
+    fn meta(&self, key: &[u8], record: &Record, deltas: &mut Vec<Delta>) -> RecordMeta {
+        let meta = RecordMeta::of(record);
+        digest::difference(key, self.keyspace, &self.before, &meta.rows, deltas);
+        meta
     }
 
     /// The tombstone index entry for the record, if its latest version is a tombstone. Causal keyspaces get no entry,
     /// because their tombstones are never purged.
-    fn note(&self, key: &[u8], outline: &Outline) -> Option<Change> {
-        let tombstone = tombstones::tombstone(&outline.rows).filter(|_| !self.policy.causal)?;
-        Place::of_engine_key(key).map(|place| tombstones::note(place.partition, tombstone.epoch, key))
+    fn index_entry(&self, key: &[u8], meta: &RecordMeta) -> Option<Change> {
+        let tombstone = tombstones::tombstone(&meta.rows).filter(|_| !self.policy.causal)?;
+        Place::of_engine_key(key).map(|place| tombstones::index_entry(place.partition, tombstone.epoch, key))
     }
 }
 
 /// Resolves the conflicts of a group. A metadata resolver is called once for all its conflicts, and a value resolver
 /// once for each conflict.
-fn settle(
+fn resolve_conflicts(
     ports: Ports<'_>,
     jobs: &[WriteJob],
     slots: &mut BTreeMap<Vec<u8>, Slot>,
-    gathering: &mut Gathering<'_>,
-) -> Figures {
-    let mut figures = Figures::default();
+    collector: &mut TrialCollector<'_>,
+) -> MergeStats {
+    let mut stats = MergeStats::default();
     let mut by_resolver: BTreeMap<ResolverHash, (Columns, Vec<&mut Slot>)> = BTreeMap::new();
     for (key, slot) in slots.iter_mut().filter(|(_, slot)| slot.failed.is_none() && slot.candidates.len() > 1) {
-        if slot.policy.role == Role::Settler {
-            figures.conflicts += 1;
-            figures.unsettled += u64::from(!slot.settle_by_value(ports, key, &jobs[slot.first].key, gathering));
+        if slot.policy.role == Role::WriteMerger {
+            stats.conflicts += 1;
+            stats.unresolved += u64::from(!slot.resolve_by_value(ports, key, &jobs[slot.first].key, collector));
         }
         if slot.policy.role != Role::Resolver {
-            slot.bound();
+            slot.limit_siblings();
             continue;
         }
         let (columns, conflicts) = by_resolver.entry(slot.policy.resolver).or_default();
@@ -437,7 +442,7 @@ fn settle(
         conflicts.push(slot);
     }
     for (resolver, (columns, conflicts)) in by_resolver {
-        figures.conflicts += conflicts.len() as u64;
+        stats.conflicts += conflicts.len() as u64;
         let verdicts = verdicts(ports.resolve, resolver, &columns);
         for (i, slot) in conflicts.into_iter().enumerate() {
             let verdict = match &verdicts {
@@ -449,17 +454,17 @@ fn settle(
             };
             if let Some(verdict) = verdict {
                 let rows = slot.candidates.iter().map(|c| c.row);
-                gathering.settled(&jobs[slot.first].key, resolver, verdict, |columns| describe(rows, columns));
+                collector.add_by_metadata(&jobs[slot.first].key, resolver, verdict, |columns| describe(rows, columns));
             }
             match verdict {
                 Some(Verdict::Keep(row)) => slot.keep(row as usize),
                 Some(Verdict::KeepAll) => {}
-                None => figures.unsettled += 1,
+                None => stats.unresolved += 1,
             }
-            slot.bound();
+            slot.limit_siblings();
         }
     }
-    figures
+    stats
 }
 
 /// Calls the resolver. Returns `None` if it is unavailable, fails or returns invalid verdicts; all siblings are then
@@ -468,12 +473,12 @@ fn settle(
 /// # Errors
 /// When this node has no capacity to run the resolver. A retry of the writes may succeed.
 fn verdicts(resolve: &dyn Resolve, resolver: ResolverHash, columns: &Columns) -> Result<Option<Vec<Verdict>>, Refused> {
-    if resolver == ResolverHash::NOBODY {
+    if resolver == ResolverHash::NONE {
         return Ok(None);
     }
-    match resolve.settle(resolver, columns) {
+    match resolve.resolve(resolver, columns) {
         Ok(verdicts) => Ok(columns.fits(&verdicts).then_some(verdicts)),
-        Err(ResolveError::NoRoom(_)) => Err(Refused::Busy),
+        Err(ResolveError::NoSpace(_)) => Err(Refused::Busy),
         Err(_) => Ok(None),
     }
 }

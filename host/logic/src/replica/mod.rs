@@ -15,7 +15,7 @@ pub mod moves;
 pub mod purge;
 mod run;
 
-pub use merge::{Figures, SIBLINGS_MAX, absorb, absorb_shadowed, merge, siblings};
+pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, siblings};
 pub use page::read_page;
-pub use ports::{Outlines, Ports};
-pub use read::{find, refusal, remembered};
+pub use ports::{MetaCache, Ports};
+pub use read::{cached_digest, find, refusal};

@@ -4,12 +4,12 @@
 //! partition.
 
 use crate::index::digest::{self, Delta};
-use crate::index::metadata::Outline;
+use crate::index::metadata::RecordMeta;
 use crate::index::tombstones;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, NodeId, PartitionId, Place};
 use crate::model::record::Record;
 use crate::port::{Change, Durability, StoreError, Table};
-use crate::protocol::job::{MoveOutcome, MoveWork, Narrow};
+use crate::protocol::job::{KeyspaceFilter, MoveOutcome, MoveWork};
 use crate::replica::{Ports, scrub};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -112,7 +112,7 @@ pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     let done = match work {
         MoveWork::Flush => ports.store.apply(Vec::new(), Durability::Sync).map(|()| MoveOutcome::Flushed),
         MoveWork::Survey => survey(ports),
-        MoveWork::Room => Ok(MoveOutcome::Room(ports.store.stats().free)),
+        MoveWork::CheckSpace => Ok(MoveOutcome::Space(ports.store.stats().free)),
         MoveWork::Drop { partition, only, after } => drop_part(ports, *partition, only.as_ref(), after),
         MoveWork::Sweep { next, from } => sweep::sweep(ports, *next, from),
     };
@@ -141,17 +141,17 @@ fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
 }
 
 /// Whether dropping a partition deletes the records of this keyspace. If `only` is `None`, all keyspaces are deleted.
-fn goes(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&Narrow>) -> bool {
-    let Some(Narrow { below, keyspaces }) = only else { return true };
+fn is_dropped(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&KeyspaceFilter>) -> bool {
+    let Some(KeyspaceFilter { below, keyspaces }) = only else { return true };
     let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
     copies.is_some_and(|copies| copies < *below)
 }
 
 /// The deltas that reset a partition's digests to zero, for the keyspaces that `is_dropped` selects.
-fn without(ports: Ports<'_>, partition: PartitionId, goes: impl Fn(KeyspaceId) -> bool) -> Vec<Delta> {
+fn reset_deltas(ports: Ports<'_>, partition: PartitionId, is_dropped: impl Fn(KeyspaceId) -> bool) -> Vec<Delta> {
     let nothing = BTreeMap::new();
-    let of = |bucket: u32| ports.digests.correct(partition, bucket as u16, &nothing);
-    (0..BUCKETS).flat_map(of).filter(|delta| goes(delta.keyspace)).collect()
+    let of = |bucket: u32| ports.digests.corrections(partition, bucket as u16, &nothing);
+    (0..BUCKETS).flat_map(of).filter(|delta| is_dropped(delta.keyspace)).collect()
 }
 
 /// Deletes the next batch of a partition's records after the key `after`, and updates the digests in that batch. After
@@ -162,7 +162,7 @@ fn without(ports: Ports<'_>, partition: PartitionId, goes: impl Fn(KeyspaceId) -
 fn drop_part(
     ports: Ports<'_>,
     partition: PartitionId,
-    only: Option<&Narrow>,
+    only: Option<&KeyspaceFilter>,
     after: &Bytes,
 ) -> Result<MoveOutcome, StoreError> {
     let (start, end) = partition.engine_keys();
@@ -173,16 +173,16 @@ fn drop_part(
         (seen, bytes) = (seen + 1, bytes + value.len());
         last = Bytes::copy_from_slice(key);
         let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
-        if goes(ports, keyspace, only) {
+        if is_dropped(ports, keyspace, only) {
             let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
-            let rows = Outline::of(&record).rows;
+            let rows = RecordMeta::of(&record).rows;
             if let Some(keyspace) = keyspace {
                 digest::difference(key, keyspace, &rows, &[], &mut deltas);
             }
             records += 1;
             batch.push(Change::Delete { table: Table::Records, key: last.clone() });
             if let Some(tombstone) = tombstones::tombstone(&rows).filter(|_| only.is_none()) {
-                let key = tombstones::note_key(partition, tombstone.epoch, key);
+                let key = tombstones::entry_key(partition, tombstone.epoch, key);
                 batch.push(Change::Delete { table: Table::Digests, key });
             }
         }
@@ -198,11 +198,11 @@ fn drop_part(
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
     // The contributions of damaged records could not be subtracted, so reset what remains of the digests.
-    let left = without(ports, partition, |keyspace| goes(ports, Some(keyspace), only));
+    let left = reset_deltas(ports, partition, |keyspace| is_dropped(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;
     }
-    let more = only.is_none() && drop_notes(ports, partition)?;
+    let more = only.is_none() && drop_index_entries(ports, partition)?;
     Ok(MoveOutcome::Dropped {
         records,
         next: more.then_some(if last.is_empty() { partition.engine_keys().0 } else { last }),
@@ -211,8 +211,8 @@ fn drop_part(
 
 /// Deletes a batch of a partition's remaining tombstone index entries; a key may have several. Returns true if more may
 /// remain.
-fn drop_notes(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
-    let (mut batch, (start, end)) = (Vec::new(), tombstones::notes_span(partition, Epoch(u64::MAX - 1)));
+fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
+    let (mut batch, (start, end)) = (Vec::new(), tombstones::entries_span(partition, Epoch(u64::MAX - 1)));
     ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
         batch.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
         if batch.len() == DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -235,11 +235,11 @@ fn remove(
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
     // If a deleted key returns from another owner, its record may lack dots that this node allocated.
-    ports.mints.lost();
+    ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);
-    ports.digests.settle(done.is_ok());
-    gone.iter().for_each(|key| ports.outlines.forget(key));
+    ports.digests.finish(done.is_ok());
+    gone.iter().for_each(|key| ports.meta_cache.forget(key));
     done
 }
 
@@ -249,8 +249,8 @@ mod tests {
     use crate::model::time::Hlc;
     use crate::port::{Read, Store};
     use crate::protocol::job::WriteJob;
-    use crate::replica::absorb;
-    use crate::testing::{Disk, LWW, PARTITION_BITS, Rules, job, version};
+    use crate::replica::merge_writes;
+    use crate::testing::{Disk, FakeResolver, LWW, PARTITION_BITS, job, version};
 
     /// Engines without range tombstones refuse to delete a whole partition at once, and one large delete would block
     /// writes.
@@ -269,28 +269,28 @@ mod tests {
         for n in 1..=KEYS {
             let written = |name| job(&key(name, n), version(1, n, Hlc(n), None));
             let jobs = [written("a"), written("b")].map(|job| WriteJob { durability: Durability::Os, ..job });
-            assert!(absorb(disk.ports(&Rules::Work), &jobs).0.iter().all(|outcome| outcome.is_held()));
+            assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        disk.apply(alloc::vec![tombstones::mark(gone, crate::cluster::Mark::default())], Durability::Os).unwrap();
+        disk.apply(alloc::vec![tombstones::mark(gone, crate::cluster::Watermark::default())], Durability::Os).unwrap();
         let (mut after, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {
             let part = MoveWork::Drop { partition: gone, only: None, after };
-            let MoveOutcome::Dropped { records, next } = work(disk.ports(&Rules::Work), &part) else { panic!() };
+            let MoveOutcome::Dropped { records, next } = work(disk.ports(&FakeResolver::Work), &part) else { panic!() };
             (parts, removed) = (parts + 1, removed + records);
             let Some(next) = next else { break };
             after = next;
             assert!(parts < 20);
         }
         assert_eq!((removed, disk.digests(|digests| digests.held())), (KEYS, alloc::vec![(other, 3)]));
-        let mut notes = BTreeMap::new();
+        let mut entries = BTreeMap::new();
         disk.scan(Table::Digests, tombstones::MARKS_SPAN.0, None, &mut |key, _| {
-            let of = tombstones::read_note_key(key)
+            let of = tombstones::read_entry_key(key)
                 .and_then(|(_, key)| Place::of_engine_key(key))
                 .map(|place| place.partition);
-            *notes.entry(of).or_insert(0) += 1;
+            *entries.entry(of).or_insert(0) += 1;
             ControlFlow::Continue(())
         })
         .unwrap();
-        assert_eq!(notes, BTreeMap::from([(Some(other), KEYS)]), "the purge mark is deleted too");
+        assert_eq!(entries, BTreeMap::from([(Some(other), KEYS)]), "the purge mark is deleted too");
     }
 }

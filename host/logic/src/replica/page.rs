@@ -4,7 +4,7 @@ use crate::model::id::{BUCKETS, Key, Place};
 use crate::model::record::{DecodeError, Record};
 use crate::port::Table;
 use crate::protocol::message::{PageOutcome, Refused};
-use crate::protocol::page::{Page, PageAsk, Row, Span, print, record_bytes};
+use crate::protocol::page::{Page, PageAsk, Row, Span, fingerprint, record_bytes};
 use crate::replica::{Ports, refusal};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -28,7 +28,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     let mut reading =
         Reading { ask, known, buffer, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
     if let Some(keys) = &ask.only {
-        for engine_key in keys.iter().filter(|engine_key| span.holds(engine_key)) {
+        for engine_key in keys.iter().filter(|engine_key| span.contains(engine_key)) {
             let flow = match ports.store.get(Table::Records, engine_key) {
                 Ok(Some(value)) => reading.take(engine_key, &value),
                 Ok(None) => reading.add(engine_key, Record::default(), 0),
@@ -72,7 +72,7 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
     let from = if is_before { bucket } else { bucket.checked_add(1)? };
-    let bucket = ports.digests.filled(span.partition, span.keyspace, from).filter(|b| u32::from(*b) < BUCKETS)?;
+    let bucket = ports.digests.first_filled(span.partition, span.keyspace, from).filter(|b| u32::from(*b) < BUCKETS)?;
     let start = [&span.partition.0.to_be_bytes()[..], &bucket.to_be_bytes(), &span.keyspace.0.to_be_bytes()];
     Some(start.concat().into())
 }
@@ -116,7 +116,7 @@ impl Reading<'_> {
         if self.read >= READ_BYTES_MAX || self.page.rows.len() >= self.ask.records_max.max(1) as usize {
             return self.stop();
         }
-        let print = print(engine_key, &record);
+        let print = fingerprint(engine_key, &record);
         if self.known.remove(&print).is_none() {
             let bytes = 64 + engine_key.len() + record_bytes(&record);
             if self.bytes + bytes > self.ask.bytes_max as usize && !self.page.rows.is_empty() {

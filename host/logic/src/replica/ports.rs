@@ -1,8 +1,8 @@
 //! The dependencies of a disk job: the store, its indexes, and the plugins.
 
 use crate::index::digest::Digests;
-use crate::index::dots::Mints;
-use crate::index::metadata::Outline;
+use crate::index::dots::DotAllocator;
+use crate::index::metadata::RecordMeta;
 use crate::model::record::Record;
 use crate::port::{DataTypes, Resolve, Store};
 use crate::protocol::message::Refused;
@@ -13,11 +13,11 @@ use crate::protocol::message::Refused;
 pub struct Ports<'a> {
     pub store: &'a dyn Store,
     /// Cached metadata of the records. During a write job, no other thread changes this cache or the records.
-    pub outlines: &'a dyn Outlines,
+    pub meta_cache: &'a dyn MetaCache,
     /// The anti-entropy digests, which must change together with the records.
     pub digests: &'a dyn Digests,
     /// Allocates the dots of new writes in causal keyspaces.
-    pub mints: &'a Mints,
+    pub dots: &'a DotAllocator,
     /// Runs the resolver plugins.
     pub resolve: &'a dyn Resolve,
     /// Runs the data type plugins.
@@ -27,12 +27,12 @@ pub struct Ports<'a> {
 }
 
 /// A cache of record metadata, shared by the writer thread and the threads that serve digest reads.
-pub trait Outlines: Send + Sync {
+pub trait MetaCache: Send + Sync {
     /// The metadata of the record with this engine key, if it is cached.
-    fn get(&self, key: &[u8]) -> Option<Outline>;
+    fn get(&self, key: &[u8]) -> Option<RecordMeta>;
 
     /// Caches the metadata of a record. The cache may evict other entries.
-    fn put(&self, key: &[u8], outline: Outline);
+    fn put(&self, key: &[u8], meta: RecordMeta);
 
     /// Removes the entry of the record with this engine key.
     fn forget(&self, key: &[u8]);
@@ -44,6 +44,6 @@ pub trait Outlines: Send + Sync {
     /// # Errors
     /// When `read` fails.
     fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
-        self.get(key).map_or_else(|| Ok(read()?.digest()), |outline| Ok(outline.digest))
+        self.get(key).map_or_else(|| Ok(read()?.digest()), |meta| Ok(meta.digest))
     }
 }

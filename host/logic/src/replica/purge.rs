@@ -7,13 +7,13 @@
 //! mark is scanned completely.
 
 use crate::index::digest::{self, Delta};
-use crate::index::metadata::Outline;
+use crate::index::metadata::RecordMeta;
 use crate::index::tombstones;
 use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::port::{Batch, Change, Durability, StoreError, Table};
-use crate::protocol::job::{HintId, Purge, SealOutcome, SealWork};
+use crate::protocol::job::{GcOutcome, GcWork, HintId, Purge};
 use crate::replica::Ports;
 use crate::replica::moves::PART_BYTES_MAX;
 use alloc::collections::BTreeSet;
@@ -26,32 +26,32 @@ const PART_MAX: usize = 1_000;
 
 /// Runs one disk job of tombstone GC.
 #[must_use]
-pub fn work(ports: Ports<'_>, work: &SealWork) -> SealOutcome {
+pub fn work(ports: Ports<'_>, work: &GcWork) -> GcOutcome {
     let done = match work {
-        SealWork::Marks => marks(ports),
-        SealWork::Drain { epoch } => drain(ports, *epoch),
-        SealWork::Flush => flush(ports).map(|()| SealOutcome::Flushed),
-        SealWork::Purge(purge) => part(ports, purge),
+        GcWork::Watermarks => marks(ports),
+        GcWork::Drain { epoch } => drain(ports, *epoch),
+        GcWork::Flush => flush(ports).map(|()| GcOutcome::Flushed),
+        GcWork::Purge(purge) => part(ports, purge),
     };
-    done.unwrap_or(SealOutcome::Failed)
+    done.unwrap_or(GcOutcome::Failed)
 }
 
 fn flush(ports: Ports<'_>) -> Result<(), StoreError> {
     ports.store.apply(Vec::new(), Durability::Sync)
 }
 
-fn marks(ports: Ports<'_>) -> Result<SealOutcome, StoreError> {
+fn marks(ports: Ports<'_>) -> Result<GcOutcome, StoreError> {
     let (mut found, (start, end)) = (Vec::new(), tombstones::MARKS_SPAN);
     ports.store.scan(Table::Digests, start, Some(end), &mut |key, value| {
         found.extend(tombstones::read_mark(key, value));
         ControlFlow::Continue(())
     })?;
-    Ok(SealOutcome::Marks(found))
+    Ok(GcOutcome::Watermarks(found))
 }
 
 /// Checks whether any hint of `epoch` or an earlier epoch is pending. If none is, syncs the store, so that a power cut
 /// can't bring such a hint back.
-fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<SealOutcome, StoreError> {
+fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<GcOutcome, StoreError> {
     let (mut keeps, mut least): (_, Option<Hlc>) = (None, None);
     ports.store.scan(Table::Hints, &[], None, &mut |key, _| {
         let Some(id) = HintId::from_engine_key(key) else { return ControlFlow::Continue(()) };
@@ -63,10 +63,10 @@ fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<SealOutcome, StoreError> {
         ControlFlow::Continue(())
     })?;
     if let Some(owner) = keeps {
-        return Ok(SealOutcome::Keeps(owner));
+        return Ok(GcOutcome::HintPending(owner));
     }
     flush(ports)?;
-    Ok(SealOutcome::Drained { least })
+    Ok(GcOutcome::Drained { least })
 }
 
 /// The changes that one purge job accumulates.
@@ -82,37 +82,37 @@ struct Part<'a> {
 /// What a purge does with a record.
 enum Verdict {
     /// The record is a tombstone of this epoch, and is purged.
-    Goes(Epoch),
+    Purged(Epoch),
     /// The record is a tombstone of this epoch, and waits for a later watermark.
-    Waits(Epoch),
+    Deferred(Epoch),
     /// The record is not a tombstone, or its keyspace is not purged.
-    Stays,
+    Kept,
     /// The record can't be decoded, or its keyspace is unknown.
     Unknown,
 }
 
-fn part(ports: Ports<'_>, purge: &Purge) -> Result<SealOutcome, StoreError> {
+fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
     let mut part = Part { ports, purge, batch: Vec::new(), deltas: Vec::new(), gone: BTreeSet::new() };
-    let next = if purge.whole { part.records()? } else { part.notes()? };
+    let next = if purge.whole { part.purge_by_scan()? } else { part.purge_by_index()? };
     let Part { mut batch, deltas, gone, .. } = part;
     if next.is_none() {
-        batch.push(tombstones::mark(purge.partition, purge.seal));
+        batch.push(tombstones::mark(purge.partition, purge.watermark));
     }
     if !batch.is_empty() {
         batch.extend(ports.digests.stage(deltas));
         let done = ports.store.apply(batch, Durability::Os);
-        ports.digests.settle(done.is_ok());
-        gone.iter().for_each(|key| ports.outlines.forget(key));
+        ports.digests.finish(done.is_ok());
+        gone.iter().for_each(|key| ports.meta_cache.forget(key));
         done?;
     }
-    Ok(SealOutcome::Purged { removed: gone.len() as u64, next })
+    Ok(GcOutcome::Purged { removed: gone.len() as u64, next })
 }
 
 impl Part<'_> {
     /// Purges by following the tombstone index. Returns the key after which the next job resumes.
-    fn notes(&mut self) -> Result<Option<Bytes>, StoreError> {
-        let Purge { partition, seal, after, .. } = self.purge;
-        let (start, end) = tombstones::notes_span(*partition, seal.epoch);
+    fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
+        let Purge { partition, watermark, after, .. } = self.purge;
+        let (start, end) = tombstones::entries_span(*partition, watermark.epoch);
         let start = if after.is_empty() { start } else { [&after[..], &[0]].concat().into() };
         let mut keys: Vec<Bytes> = Vec::new();
         self.ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
@@ -126,14 +126,14 @@ impl Part<'_> {
                 break;
             }
             last = Some(key.clone());
-            let Some((epoch, engine_key)) = tombstones::read_note_key(key) else { continue };
+            let Some((epoch, engine_key)) = tombstones::read_entry_key(key) else { continue };
             let value = self.ports.store.get(Table::Records, engine_key)?.unwrap_or_default();
             bytes += value.len();
             let engine_key = key.slice_ref(engine_key);
             // A deferred tombstone needs only the index entry of its own epoch.
-            let done = match self.look(&engine_key, &value) {
-                Verdict::Goes(_) | Verdict::Stays => true,
-                Verdict::Waits(noted) => noted != epoch,
+            let done = match self.visit(&engine_key, &value) {
+                Verdict::Purged(_) | Verdict::Kept => true,
+                Verdict::Deferred(its_epoch) => its_epoch != epoch,
                 Verdict::Unknown => false,
             };
             if done {
@@ -144,7 +144,7 @@ impl Part<'_> {
     }
 
     /// Purges by scanning all records. Returns the key after which the next job resumes.
-    fn records(&mut self) -> Result<Option<Bytes>, StoreError> {
+    fn purge_by_scan(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
         let start = if after.is_empty() { start } else { [&after[..], &[0]].concat().into() };
@@ -156,70 +156,70 @@ impl Part<'_> {
             if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         for (key, value) in &rows {
-            match self.look(key, value) {
-                Verdict::Waits(epoch) => self.batch.push(tombstones::note(*partition, epoch, key)),
-                Verdict::Goes(epoch) => {
-                    let key = tombstones::note_key(*partition, epoch, key);
+            match self.visit(key, value) {
+                Verdict::Deferred(epoch) => self.batch.push(tombstones::index_entry(*partition, epoch, key)),
+                Verdict::Purged(epoch) => {
+                    let key = tombstones::entry_key(*partition, epoch, key);
                     self.batch.push(Change::Delete { table: Table::Digests, key });
                 }
-                Verdict::Stays | Verdict::Unknown => {}
+                Verdict::Kept | Verdict::Unknown => {}
             }
         }
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
     /// Decides what to do with a record, and adds its deletion to the batch if the watermark covers it.
-    fn look(&mut self, engine_key: &Bytes, value: &Bytes) -> Verdict {
-        let Some(keyspace) = Key::from_engine_key(engine_key).map(|key| key.keyspace) else { return Verdict::Stays };
+    fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Verdict {
+        let Some(keyspace) = Key::from_engine_key(engine_key).map(|key| key.keyspace) else { return Verdict::Kept };
         if !self.purge.keyspaces.contains(&keyspace) {
-            return Verdict::Stays;
+            return Verdict::Kept;
         }
         let known = self.ports.digests.copies(keyspace);
         let (Ok(record), Some(_)) = (Record::decode(value), known) else { return Verdict::Unknown };
-        let rows = Outline::of(&record).rows;
-        let Some(tombstone) = tombstones::tombstone(&rows) else { return Verdict::Stays };
-        if !self.purge.seal.covers(tombstone.epoch, tombstone.written) {
-            return Verdict::Waits(tombstone.epoch);
+        let rows = RecordMeta::of(&record).rows;
+        let Some(tombstone) = tombstones::tombstone(&rows) else { return Verdict::Kept };
+        if !self.purge.watermark.covers(tombstone.epoch, tombstone.written) {
+            return Verdict::Deferred(tombstone.epoch);
         }
         if self.gone.insert(engine_key.clone()) {
             digest::difference(engine_key, keyspace, &rows, &[], &mut self.deltas);
             self.batch.push(Change::Delete { table: Table::Records, key: engine_key.clone() });
         }
-        Verdict::Goes(tombstone.epoch)
+        Verdict::Purged(tombstone.epoch)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Mark;
+    use crate::cluster::Watermark;
     use crate::model::id::{NodeId, PartitionId};
     use crate::model::version::Version;
     use crate::port::{Read, Store};
     use crate::protocol::job::{Hint, HintJob, HintWork, JobId, WriteJob};
-    use crate::replica::{absorb, hint};
-    use crate::testing::{CARTS, Disk, FIRST, LWW, PARTITION_BITS, Rules, job, key, version};
+    use crate::replica::{hint, merge_writes};
+    use crate::testing::{CARTS, Disk, FIRST, FakeResolver, LWW, PARTITION_BITS, job, key, version};
 
-    fn mark(epoch: u64, clock: u64) -> Mark {
-        Mark { epoch: Epoch(epoch), clock: Hlc(clock) }
+    fn mark(epoch: u64, clock: u64) -> Watermark {
+        Watermark { epoch: Epoch(epoch), clock: Hlc(clock) }
     }
 
-    fn write(disk: &Disk, name: &str, (epoch, stamp): (u64, u64), value: Option<&str>) {
-        let version = Version { epoch: Epoch(epoch), ..version(1, stamp, Hlc(stamp), value) };
+    fn write(disk: &Disk, name: &str, (epoch, timestamp): (u64, u64), value: Option<&str>) {
+        let version = Version { epoch: Epoch(epoch), ..version(1, timestamp, Hlc(timestamp), value) };
         let jobs = [WriteJob { fresh: false, durability: Durability::Os, ..job(&key(name), version) }];
-        assert!(absorb(disk.ports(&Rules::Work), &jobs).0[0].is_held());
+        assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0[0].is_stored());
     }
 
     /// Purges all partitions, and returns the number of removed records.
-    fn purge(disk: &Disk, seal: Mark, whole: bool) -> u64 {
+    fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
         let all = (0..1 << PARTITION_BITS).map(PartitionId);
         all.map(|partition| {
             let (mut after, mut all) = (Bytes::new(), 0);
             loop {
-                let purge = Purge { partition, seal, keyspaces: alloc::vec![LWW], whole, after };
-                match work(disk.ports(&Rules::Work), &SealWork::Purge(purge)) {
-                    SealOutcome::Purged { removed, next: None } => return all + removed,
-                    SealOutcome::Purged { removed, next: Some(next) } => (all, after) = (all + removed, next),
+                let purge = Purge { partition, watermark, keyspaces: alloc::vec![LWW], whole, after };
+                match work(disk.ports(&FakeResolver::Work), &GcWork::Purge(purge)) {
+                    GcOutcome::Purged { removed, next: None } => return all + removed,
+                    GcOutcome::Purged { removed, next: Some(next) } => (all, after) = (all + removed, next),
                     other => panic!("{other:?}"),
                 }
             }
@@ -227,17 +227,17 @@ mod tests {
         .sum()
     }
 
-    fn notes(disk: &Disk) -> usize {
-        let mut notes = 0;
+    fn index_entries(disk: &Disk) -> usize {
+        let mut count = 0;
         let scanned = disk.scan(Table::Digests, tombstones::MARKS_SPAN.1, None, &mut |key, _| {
-            notes += usize::from(tombstones::read_note_key(key).is_some());
+            count += usize::from(tombstones::read_entry_key(key).is_some());
             ControlFlow::Continue(())
         });
         scanned.unwrap();
-        notes
+        count
     }
 
-    fn assert_sums(disk: &Disk) {
+    fn assert_digests(disk: &Disk) {
         let kept: Vec<_> = disk.digests(|digests| digests.held());
         assert_eq!(kept, disk.recomputed().held());
     }
@@ -254,21 +254,21 @@ mod tests {
         assert_eq!(purge(&disk, mark(4, 50), false), 1);
         let there = |name: &str| !disk.record(&key(name)).is_empty();
         assert!(!there("covered") && ["value", "later epoch", "later clock", "written again"].into_iter().all(there));
-        assert_eq!(notes(&disk), 2, "two tombstones wait for a later watermark");
-        assert_sums(&disk);
-        assert_eq!((purge(&disk, mark(6, 100), false), notes(&disk)), (2, 0));
-        assert_sums(&disk);
+        assert_eq!(index_entries(&disk), 2, "two tombstones wait for a later watermark");
+        assert_digests(&disk);
+        assert_eq!((purge(&disk, mark(6, 100), false), index_entries(&disk)), (2, 0));
+        assert_digests(&disk);
     }
 
     #[test]
     fn a_key_that_was_deleted_in_several_epochs_is_removed_once() {
         let disk = Disk::default();
-        for (epoch, stamp) in [(3, 10), (4, 20), (5, 30)] {
-            write(&disk, "k", (epoch, stamp), None);
+        for (epoch, timestamp) in [(3, 10), (4, 20), (5, 30)] {
+            write(&disk, "k", (epoch, timestamp), None);
         }
-        assert_eq!(notes(&disk), 3);
-        assert_eq!((purge(&disk, mark(9, 90), false), notes(&disk)), (1, 0));
-        assert_sums(&disk);
+        assert_eq!(index_entries(&disk), 3);
+        assert_eq!((purge(&disk, mark(9, 90), false), index_entries(&disk)), (1, 0));
+        assert_digests(&disk);
     }
 
     #[test]
@@ -277,7 +277,7 @@ mod tests {
         for i in 0..3_000 {
             write(&disk, &format!("k{i}"), (3, 10 + i), None);
         }
-        assert_eq!((purge(&disk, mark(9, 9_000), false), notes(&disk)), (3_000, 0));
+        assert_eq!((purge(&disk, mark(9, 9_000), false), index_entries(&disk)), (3_000, 0));
         assert!(disk.digests(|digests| digests.held()).is_empty());
     }
 
@@ -287,12 +287,16 @@ mod tests {
         write(&disk, "old", (3, 10), None);
         write(&disk, "new", (8, 80), None);
         for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
-            let (start, end) = tombstones::notes_span(partition, Epoch(u64::MAX - 1));
-            let notes = Change::DeleteRange { table: Table::Digests, start, end };
-            disk.apply(alloc::vec![notes, tombstones::unmark(partition)], Durability::Os).unwrap();
+            let (start, end) = tombstones::entries_span(partition, Epoch(u64::MAX - 1));
+            let clear_index = Change::DeleteRange { table: Table::Digests, start, end };
+            disk.apply(alloc::vec![clear_index, tombstones::unmark(partition)], Durability::Os).unwrap();
         }
-        assert_eq!((notes(&disk), purge(&disk, mark(4, 50), false)), (0, 0), "the index is empty");
-        assert_eq!((purge(&disk, mark(4, 50), true), notes(&disk)), (1, 1), "the deferred tombstone is indexed");
+        assert_eq!((index_entries(&disk), purge(&disk, mark(4, 50), false)), (0, 0), "the index is empty");
+        assert_eq!(
+            (purge(&disk, mark(4, 50), true), index_entries(&disk)),
+            (1, 1),
+            "the deferred tombstone is indexed"
+        );
         assert_eq!(purge(&disk, mark(9, 90), false), 1);
     }
 
@@ -301,7 +305,7 @@ mod tests {
         let disk = Disk::default();
         write(&disk, "old", (3, 10), None);
         write(&disk, "new", (8, 80), None);
-        assert_eq!((purge(&disk, mark(4, 50), true), notes(&disk)), (1, 1));
+        assert_eq!((purge(&disk, mark(4, 50), true), index_entries(&disk)), (1, 1));
     }
 
     #[test]
@@ -311,28 +315,28 @@ mod tests {
             let version = Version { epoch: Epoch(3), ..version(1, 10, Hlc(10), None) };
             let mut write = job(&crate::model::id::Key { keyspace, ..key("k") }, version);
             write.policy.causal = keyspace == CARTS;
-            assert!(absorb(disk.ports(&Rules::Fail), &[write]).0[0].is_held());
+            assert!(merge_writes(disk.ports(&FakeResolver::Fail), &[write]).0[0].is_stored());
         }
-        assert_eq!(notes(&disk), 1, "the causal keyspace has no index entry");
+        assert_eq!(index_entries(&disk), 1, "the causal keyspace has no index entry");
         assert_eq!((purge(&disk, mark(9, 90), true), purge(&disk, mark(9, 90), false)), (0, 0));
     }
 
     #[test]
     fn a_power_cut_reverts_a_purge_together_with_its_mark() {
         let disk = Disk::default();
-        let marks = || match work(disk.ports(&Rules::Work), &SealWork::Marks) {
-            SealOutcome::Marks(marks) => marks,
+        let marks = || match work(disk.ports(&FakeResolver::Work), &GcWork::Watermarks) {
+            GcOutcome::Watermarks(marks) => marks,
             other => panic!("{other:?}"),
         };
         write(&disk, "k", (3, 10), None);
         purge(&disk, mark(2, 5), false);
-        assert_eq!(work(disk.ports(&Rules::Work), &SealWork::Flush), SealOutcome::Flushed);
+        assert_eq!(work(disk.ports(&FakeResolver::Work), &GcWork::Flush), GcOutcome::Flushed);
         assert_eq!(purge(&disk, mark(4, 50), false), 1);
         assert!(marks().iter().all(|(_, marked)| *marked == mark(4, 50)) && marks().len() == 1 << PARTITION_BITS);
         disk.lose_power();
         assert!(!disk.record(&key("k")).is_empty() && marks().iter().all(|(_, marked)| *marked == mark(2, 5)));
         assert_eq!(purge(&disk, mark(4, 50), false), 1);
-        assert_sums(&disk);
+        assert_digests(&disk);
     }
 
     #[test]
@@ -340,20 +344,25 @@ mod tests {
         let disk = Disk::default();
         write(&disk, "k", (3, 10), None);
         disk.damage(&key("k"));
-        assert_eq!((purge(&disk, mark(9, 90), false), notes(&disk)), (0, 1));
+        assert_eq!((purge(&disk, mark(9, 90), false), index_entries(&disk)), (0, 1));
     }
 
     #[test]
     fn a_disk_is_durably_drained_once_it_has_no_hint_up_to_the_epoch() {
         let disk = Disk::default();
-        let drain = |epoch| work(disk.ports(&Rules::Work), &SealWork::Drain { epoch: Epoch(epoch) });
-        assert_eq!(drain(3), SealOutcome::Drained { least: None });
-        let kept = |epoch: u64, stamp: u64| {
-            let version = Version { epoch: Epoch(epoch), ..version(1, stamp, Hlc(stamp), Some("v")) };
+        let drain = |epoch| work(disk.ports(&FakeResolver::Work), &GcWork::Drain { epoch: Epoch(epoch) });
+        assert_eq!(drain(3), GcOutcome::Drained { least: None });
+        let kept = |epoch: u64, timestamp: u64| {
+            let version = Version { epoch: Epoch(epoch), ..version(1, timestamp, Hlc(timestamp), Some("v")) };
             let Version { dot, written, epoch, .. } = version;
             let id = HintId { owner: NodeId(3), partition: PartitionId(1), epoch, written, dot };
-            let hint =
-                Hint { id, key: key("k"), version, past: crate::model::context::Context::default(), counted: false };
+            let hint = Hint {
+                id,
+                key: key("k"),
+                version,
+                superseded: crate::model::context::Context::default(),
+                counted: false,
+            };
             let work = HintWork::Keep(hint, Durability::Os);
             hint::work(&disk, &[HintJob { job: JobId(1), work }]);
             id
@@ -361,13 +370,13 @@ mod tests {
         let (old, _) = (kept(3, 70), kept(5, 60));
         assert_eq!(
             (drain(3), drain(2)),
-            (SealOutcome::Keeps(NodeId(3)), SealOutcome::Drained { least: Some(Hlc(60)) })
+            (GcOutcome::HintPending(NodeId(3)), GcOutcome::Drained { least: Some(Hlc(60)) })
         );
         hint::work(&disk, &[HintJob { job: JobId(1), work: HintWork::Drop(alloc::vec![old]) }]);
-        assert_eq!(drain(3), SealOutcome::Drained { least: Some(Hlc(60)) });
+        assert_eq!(drain(3), GcOutcome::Drained { least: Some(Hlc(60)) });
         disk.lose_power();
-        assert_eq!(drain(3), SealOutcome::Drained { least: Some(Hlc(60)) }, "the result survives a power cut");
+        assert_eq!(drain(3), GcOutcome::Drained { least: Some(Hlc(60)) }, "the result survives a power cut");
         disk.fail(Some(StoreError::Io("injected failure".into())));
-        assert_eq!(drain(3), SealOutcome::Failed);
+        assert_eq!(drain(3), GcOutcome::Failed);
     }
 }

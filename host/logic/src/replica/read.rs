@@ -1,6 +1,6 @@
 //! Reads one record, or its digest, from this node's store.
 
-use super::ports::{Outlines, Ports};
+use super::ports::{MetaCache, Ports};
 use crate::model::id::Key;
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
@@ -17,8 +17,8 @@ pub fn refusal(error: &StoreError) -> Refused {
 
 /// Answers a digest read from the metadata cache, without disk access. Returns `None` on a cache miss.
 #[must_use]
-pub fn remembered(outlines: &dyn Outlines, key: &Key, partition_bits: u8) -> Option<ReadOutcome> {
-    outlines.get(&key.engine_key(partition_bits)).map(|outline| ReadOutcome::Digest(outline.digest))
+pub fn cached_digest(meta_cache: &dyn MetaCache, key: &Key, partition_bits: u8) -> Option<ReadOutcome> {
+    meta_cache.get(&key.engine_key(partition_bits)).map(|meta| ReadOutcome::Digest(meta.digest))
 }
 
 /// Reads this owner's record of `key`, or its digest. A cached digest needs no disk access.
@@ -28,7 +28,7 @@ pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
     let record = || read(ports.store, &key);
     let found = match want {
         Want::Record => record().map(ReadOutcome::Record),
-        Want::Digest => ports.outlines.digest(&key, &record).map(ReadOutcome::Digest),
+        Want::Digest => ports.meta_cache.digest(&key, &record).map(ReadOutcome::Digest),
     };
     found.unwrap_or_else(ReadOutcome::Refused)
 }

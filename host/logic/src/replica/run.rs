@@ -13,19 +13,19 @@ impl Job {
     pub fn run(self, ports: Ports<'_>) -> Done {
         let mut damaged = None;
         let outcome = match &self {
-            Self::Write(job) => Outcome::Written(replica::absorb(ports, slice::from_ref(job)).0.remove(0)),
+            Self::Write(job) => Outcome::Written(replica::merge_writes(ports, slice::from_ref(job)).0.remove(0)),
             Self::Read(job) => Outcome::Found(replica::find(ports, &job.key, job.want)),
             Self::List(job) => {
                 let page;
                 (page, damaged) = replica::read_page(ports, &job.ask);
                 Outcome::Listed(page)
             }
-            Self::Ask(job) => Outcome::Told(job.ask(ports.types, ports.resolve)),
+            Self::Plugin(job) => Outcome::Called(job.call(ports.types, ports.resolve)),
             Self::Hint(job) => Outcome::Hinted(hint::work(ports.store, slice::from_ref(job)).remove(0)),
             Self::Compare(job) => Outcome::Compared(sync::found(ports, &job.work, job.bytes_max)),
             Self::Scrub(job) => Outcome::Scrubbed(scrub::work(ports, &job.work)),
             Self::Move(job) => Outcome::Moved(moves::work(ports, &job.work)),
-            Self::Seal(job) => Outcome::Sealed(purge::work(ports, &job.work)),
+            Self::Gc(job) => Outcome::Gc(purge::work(ports, &job.work)),
         };
         let done = self.done(outcome);
         Done { damaged: done.damaged.or(damaged), ..done }

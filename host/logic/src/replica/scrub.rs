@@ -18,12 +18,12 @@
 mod tests;
 
 use crate::index::digest::{self, Contributions, Delta};
-use crate::index::metadata::Outline;
+use crate::index::metadata::RecordMeta;
 use crate::index::tombstones;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Change, Durability, Store, StoreError, Table};
-use crate::protocol::job::{Checked, Looked, ScrubOutcome, ScrubWork};
+use crate::protocol::job::{Checked, Scanned, ScrubOutcome, ScrubWork};
 use crate::replica::Ports;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -41,7 +41,7 @@ const UNSURE: u8 = 6;
 pub const DAMAGED_MAX: usize = 64;
 
 /// After this many bytes of records, a scan stops at the end of the current bucket.
-pub const LOOK_BYTES_MAX: u64 = 256 << 10;
+pub const SCAN_BYTES_MAX: u64 = 256 << 10;
 
 /// The maximum number of suspect buckets that one scan reports, so that a wiped disk is checked in small steps.
 pub const SUSPECTS_MAX: usize = 64;
@@ -50,12 +50,12 @@ pub const SUSPECTS_MAX: usize = 64;
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
     match work {
-        ScrubWork::Look { partition, bucket } => look(ports, *partition, *bucket),
+        ScrubWork::Scan { partition, bucket } => scan(ports, *partition, *bucket),
         ScrubWork::Check { partition, bucket } => {
             check(ports, *partition, *bucket).map_or_else(|error| unreadable(&error, *bucket), ScrubOutcome::Checked)
         }
-        ScrubWork::Mend { key, record } => match mend(ports, key, record) {
-            Ok(()) => ScrubOutcome::Mended,
+        ScrubWork::Restore { key, record } => match restore(ports, key, record) {
+            Ok(()) => ScrubOutcome::Restored,
             Err(_) => ScrubOutcome::Failed,
         },
         ScrubWork::Trust { keys } => match trust(ports, keys) {
@@ -114,7 +114,7 @@ enum Seen {
 fn read(key: &[u8], value: &[u8]) -> Seen {
     let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
     match (Record::decode(&Bytes::copy_from_slice(value)), keyspace) {
-        (Ok(record), Some(keyspace)) => Seen::Versions(keyspace, Outline::of(&record).rows),
+        (Ok(record), Some(keyspace)) => Seen::Versions(keyspace, RecordMeta::of(&record).rows),
         (Err(DecodeError::Malformed | DecodeError::Damaged), _) => Seen::Damaged,
         (Ok(_) | Err(DecodeError::FutureFormat(_)), _) => Seen::Unknown,
     }
@@ -125,27 +125,27 @@ fn first_key(partition: PartitionId, bucket: u16) -> u32 {
 }
 
 /// Scans a partition from bucket `from` on, and reports the buckets that appear not to match their digests.
-fn look(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
+fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     let end = first_key(partition, u16::MAX).checked_add(1).map(u32::to_be_bytes);
     let start = first_key(partition, from).to_be_bytes();
-    let mut looked = Looked::default();
-    let mut there = Contributions::new();
+    let mut scanned = Scanned::default();
+    let mut recomputed = Contributions::new();
     let (mut bucket, mut damaged) = (from, Vec::new());
     let done = ports.store.scan(Table::Records, &start, end.as_ref().map(|end| &end[..]), &mut |key, value| {
         let Some(place) = Place::of_engine_key(key) else { return ControlFlow::Continue(()) };
-        let full = looked.bytes >= LOOK_BYTES_MAX || damaged.len() >= SUSPECTS_MAX;
+        let full = scanned.bytes >= SCAN_BYTES_MAX || damaged.len() >= SUSPECTS_MAX;
         if full && place.bucket != bucket {
-            looked.next = Some(place.bucket);
+            scanned.next = Some(place.bucket);
             return ControlFlow::Break(());
         }
         bucket = place.bucket;
-        looked.records += 1;
-        looked.bytes += (key.len() + value.len()) as u64;
+        scanned.records += 1;
+        scanned.bytes += (key.len() + value.len()) as u64;
         match read(key, value) {
             Seen::Versions(keyspace, rows) => {
                 let hash = digest::key_hash(key);
                 for row in rows {
-                    let sum = there.entry((keyspace, bucket, row.epoch)).or_default();
+                    let sum = recomputed.entry((keyspace, bucket, row.epoch)).or_default();
                     *sum = sum.wrapping_add(digest::contribution(hash, &row));
                 }
             }
@@ -158,16 +158,16 @@ fn look(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         // The next pass scans the buckets before the error again.
         return unreadable(&error, bucket);
     }
-    let last = looked.next.map_or(BUCKETS as u16 - 1, |next| next - 1);
-    looked.suspects = ports.digests.differing(partition, from..=last, &there);
-    looked.suspects.extend(damaged);
-    looked.suspects.sort_unstable();
-    looked.suspects.dedup();
-    if let Some(more) = looked.suspects.get(SUSPECTS_MAX).copied() {
-        looked.suspects.truncate(SUSPECTS_MAX);
-        looked.next = Some(more);
+    let last = scanned.next.map_or(BUCKETS as u16 - 1, |next| next - 1);
+    scanned.suspects = ports.digests.differing(partition, from..=last, &recomputed);
+    scanned.suspects.extend(damaged);
+    scanned.suspects.sort_unstable();
+    scanned.suspects.dedup();
+    if let Some(more) = scanned.suspects.get(SUSPECTS_MAX).copied() {
+        scanned.suspects.truncate(SUSPECTS_MAX);
+        scanned.next = Some(more);
     }
-    ScrubOutcome::Looked(looked)
+    ScrubOutcome::Scanned(scanned)
 }
 
 /// Compares the records of one bucket with its digests, and corrects the digests.
@@ -178,7 +178,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
     let first = first_key(partition, bucket);
     let end = first.checked_add(1).map(u32::to_be_bytes);
     let mut checked = Checked::default();
-    let mut there: BTreeMap<(KeyspaceId, Epoch), u128> = BTreeMap::new();
+    let mut recomputed: BTreeMap<(KeyspaceId, Epoch), u128> = BTreeMap::new();
     ports.store.scan(Table::Records, &first.to_be_bytes(), end.as_ref().map(|end| &end[..]), &mut |key, value| {
         checked.records += 1;
         checked.bytes += (key.len() + value.len()) as u64;
@@ -186,7 +186,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
             Seen::Versions(keyspace, rows) => {
                 let hash = digest::key_hash(key);
                 for row in rows {
-                    let sum: &mut u128 = there.entry((keyspace, row.epoch)).or_default();
+                    let sum: &mut u128 = recomputed.entry((keyspace, row.epoch)).or_default();
                     *sum = sum.wrapping_add(digest::contribution(hash, &row));
                 }
             }
@@ -197,18 +197,18 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         }
         ControlFlow::Continue(())
     })?;
-    let deltas: Vec<Delta> = ports.digests.correct(partition, bucket, &there);
+    let deltas: Vec<Delta> = ports.digests.corrections(partition, bucket, &recomputed);
     checked.differed = !deltas.is_empty();
     if checked.differed {
-        ports.mints.lost();
+        ports.dots.mark_lost();
         let done = ports.store.apply(ports.digests.stage(deltas), Durability::Sync);
-        ports.digests.settle(done.is_ok());
+        ports.digests.finish(done.is_ok());
         done?;
         // The cache may describe records that the disk has lost.
-        ports.outlines.clear();
+        ports.meta_cache.clear();
     }
     for key in &checked.damaged {
-        ports.outlines.forget(key);
+        ports.meta_cache.forget(key);
     }
     Ok(checked)
 }
@@ -218,7 +218,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
 ///
 /// # Errors
 /// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
-fn mend(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> {
+fn restore(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> {
     let engine_key = Bytes::from(key.engine_key(ports.partition_bits));
     let bytes = ports.store.get(Table::Records, &engine_key)?.unwrap_or_default();
     if !matches!(Record::decode(&bytes), Err(DecodeError::Malformed | DecodeError::Damaged)) {
@@ -228,9 +228,9 @@ fn mend(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> 
         let gone = record.is_empty().then_some(Change::Delete { table: Table::Records, key: engine_key });
         return ports.store.apply(gone.into_iter().collect(), Durability::Sync);
     }
-    let outline = Outline::of(record);
+    let meta = RecordMeta::of(record);
     let mut deltas = Vec::new();
-    digest::difference(&engine_key, key.keyspace, &[], &outline.rows, &mut deltas);
+    digest::difference(&engine_key, key.keyspace, &[], &meta.rows, &mut deltas);
     let kept = Bytes::from([QUARANTINE, &engine_key].concat());
     let unsure = Change::Put { table: Table::Digests, key: unsure_key(&engine_key), value: Bytes::new() };
     let mut batch = alloc::vec![Change::Put { table: Table::Digests, key: kept, value: bytes }, unsure];
@@ -240,12 +240,12 @@ fn mend(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreError> 
         Change::Put { table: Table::Records, key: engine_key.clone(), value: record.encode() }
     });
     // Index the tombstone whatever the keyspace's resolver is: a needless index entry is harmless.
-    let noted = tombstones::tombstone(&outline.rows).zip(Place::of_engine_key(&engine_key));
-    batch.extend(noted.map(|(row, place)| tombstones::note(place.partition, row.epoch, &engine_key)));
+    let indexed = tombstones::tombstone(&meta.rows).zip(Place::of_engine_key(&engine_key));
+    batch.extend(indexed.map(|(row, place)| tombstones::index_entry(place.partition, row.epoch, &engine_key)));
     batch.extend(ports.digests.stage(deltas));
-    ports.mints.lost();
+    ports.dots.mark_lost();
     let done = ports.store.apply(batch, Durability::Sync);
-    ports.digests.settle(done.is_ok());
-    ports.outlines.forget(&engine_key);
+    ports.digests.finish(done.is_ok());
+    ports.meta_cache.forget(&engine_key);
     done
 }

@@ -38,12 +38,12 @@ pub fn sample(
     store: &dyn Read,
     keyspace: KeyspaceId,
     from: PartitionId,
-    (count_max, looks_max): (usize, usize),
+    (count_max, seeks_max): (usize, usize),
 ) -> Result<Vec<(Key, Bytes)>, StoreError> {
     let first = |from: u32| (from <= keyspace.0).then_some(keyspace.0);
     let mut found = Vec::new();
     let mut place = Some(Bytes::copy_from_slice(&(u64::from(from.0) << 48 | u64::from(keyspace.0)).to_be_bytes()));
-    for _ in 0..looks_max {
+    for _ in 0..seeks_max {
         let Some(start) = place.take_if(|_| found.len() < count_max) else { break };
         store.scan(Table::Records, &start, None, &mut |key, value| {
             let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };
@@ -64,8 +64,8 @@ mod tests {
     use crate::model::time::Hlc;
     use crate::port::Durability;
     use crate::protocol::job::WriteJob;
-    use crate::replica::absorb;
-    use crate::testing::{Disk, FIRST, LWW, Rules, job, key, version};
+    use crate::replica::merge_writes;
+    use crate::testing::{Disk, FIRST, FakeResolver, LWW, job, key, version};
     use alloc::collections::BTreeSet;
     use alloc::format;
 
@@ -77,7 +77,12 @@ mod tests {
             WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), Some("v"))) }
         };
         let many = (1..2_000).map(|n| (LWW, n)).chain((1..40).map(|n| (FIRST, n)));
-        assert!(absorb(disk.ports(&Rules::Work), &many.map(write).collect::<Vec<_>>()).0.iter().all(|o| o.is_held()));
+        assert!(
+            merge_writes(disk.ports(&FakeResolver::Work), &many.map(write).collect::<Vec<_>>())
+                .0
+                .iter()
+                .all(|o| o.is_stored())
+        );
         let keys = |keyspace, counts| -> BTreeSet<Key> {
             let found = sample(&disk, keyspace, PartitionId(0), counts).unwrap();
             assert!(found.iter().all(|(key, _)| key.keyspace == keyspace));

@@ -36,11 +36,11 @@ pub struct Trial {
     pub keyspace: KeyspaceId,
     /// The active plugin and the candidate.
     pub shadow: Shadow,
-    settled: Settled,
+    resolved: Resolved,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Settled {
+enum Resolved {
     /// Conflicts that an owner resolved from the metadata of the versions.
     Metadata { keys: Vec<Key>, conflicts: Columns, verdicts: Vec<Verdict> },
     /// A conflict that a value resolver merged, for a write or a read.
@@ -106,26 +106,26 @@ pub struct SampleValue {
 }
 
 /// The keyspace's shadow, if it is running and was set up for the plugin `active`.
-fn beside(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
+fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
 
 /// Collects the trials of one commit.
 #[derive(Debug)]
-pub(crate) struct Gathering<'a> {
+pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
     /// Trials of value resolvers and data types. Each has a single conflict.
     by_value: Vec<Trial>,
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> TrialCollector<'a> {
     pub(crate) const fn new(shadows: &'a Shadows) -> Self {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
     /// Adds a conflict that `active` resolved from metadata, if the keyspace has a shadow.
-    pub(crate) fn settled(
+    pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
         active: ResolverHash,
@@ -133,10 +133,10 @@ impl<'a> Gathering<'a> {
         describe: impl FnOnce(&mut Columns),
     ) {
         let keyspace = key.keyspace;
-        let Some(shadow) = beside(self.shadows, keyspace, active) else { return };
-        let none = || Settled::Metadata { keys: Vec::new(), conflicts: Columns::default(), verdicts: Vec::new() };
-        let trial = self.trials.entry(keyspace).or_insert_with(|| Trial { keyspace, shadow, settled: none() });
-        if let Settled::Metadata { keys, conflicts, verdicts } = &mut trial.settled {
+        let Some(shadow) = shadow_for(self.shadows, keyspace, active) else { return };
+        let none = || Resolved::Metadata { keys: Vec::new(), conflicts: Columns::default(), verdicts: Vec::new() };
+        let trial = self.trials.entry(keyspace).or_insert_with(|| Trial { keyspace, shadow, resolved: none() });
+        if let Resolved::Metadata { keys, conflicts, verdicts } = &mut trial.resolved {
             describe(conflicts);
             keys.push(key.clone());
             verdicts.push(verdict);
@@ -144,12 +144,12 @@ impl<'a> Gathering<'a> {
     }
 
     /// Adds a conflict that `active` resolved from values, if the keyspace has a shadow.
-    pub(crate) fn settled_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
+    pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
     /// Adds an operation that the data type `active` applied, if the keyspace has a shadow.
-    pub(crate) fn operated(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
+    pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
 
@@ -169,17 +169,17 @@ impl Trial {
         merged: &Merged,
     ) -> Option<Self> {
         let keyspace = key.keyspace;
-        let shadow = beside(shadows, keyspace, active)?;
-        let settled = Settled::Values { key: key.clone(), siblings: siblings.clone(), merged: merged.clone() };
-        Some(Self { keyspace, shadow, settled })
+        let shadow = shadow_for(shadows, keyspace, active)?;
+        let resolved = Resolved::Values { key: key.clone(), siblings: siblings.clone(), merged: merged.clone() };
+        Some(Self { keyspace, shadow, resolved })
     }
 
     /// The number of conflicts in this trial.
     #[must_use]
     pub fn conflicts(&self) -> u64 {
-        match &self.settled {
-            Settled::Metadata { verdicts, .. } => verdicts.len() as u64,
-            Settled::Values { .. } | Settled::DataType { .. } => 1,
+        match &self.resolved {
+            Resolved::Metadata { verdicts, .. } => verdicts.len() as u64,
+            Resolved::Values { .. } | Resolved::DataType { .. } => 1,
         }
     }
 
@@ -187,39 +187,41 @@ impl Trial {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
-        match &self.settled {
+        match &self.resolved {
             // One version takes 45 bytes across all columns.
-            Settled::Metadata { keys, conflicts, .. } => {
+            Resolved::Metadata { keys, conflicts, .. } => {
                 keys.iter().map(of_key).sum::<usize>() + conflicts.nodes.len() * 45
             }
-            Settled::Values { key, siblings, merged } => {
+            Resolved::Values { key, siblings, merged } => {
                 let merged = if let Merged::Value(value) = merged { value.len() } else { 0 };
                 of_key(key) + siblings.values.iter().map(Bytes::len).sum::<usize>() + merged
             }
-            Settled::DataType { key, called } => of_key(key) + called.bytes(),
+            Resolved::DataType { key, called } => of_key(key) + called.bytes(),
         }
     }
 
     /// The last conflict, with the active resolver's verdict. Returns `None` for a trial of a data type.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
-        match &self.settled {
-            Settled::Metadata { keys, conflicts, verdicts } => {
+        match &self.resolved {
+            Resolved::Metadata { keys, conflicts, verdicts } => {
                 let (key, verdict) = (keys.last()?, *verdicts.last()?);
                 Some(Sample::new(key, conflicts, keys.len() - 1, |row| (verdict_keeps(verdict, row), false)))
             }
-            Settled::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
-            Settled::DataType { .. } => None,
+            Resolved::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
+            Resolved::DataType { .. } => None,
         }
     }
 
     /// Runs the candidate, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
-        let found = match &self.settled {
-            Settled::Metadata { keys, conflicts, verdicts } => self.run_by_metadata(resolve, keys, conflicts, verdicts),
-            Settled::Values { key, siblings, merged } => self.run_by_value(resolve, key, siblings, merged),
-            Settled::DataType { key, called } => self.run_by_type(types, key, called),
+        let found = match &self.resolved {
+            Resolved::Metadata { keys, conflicts, verdicts } => {
+                self.run_by_metadata(resolve, keys, conflicts, verdicts)
+            }
+            Resolved::Values { key, siblings, merged } => self.run_by_value(resolve, key, siblings, merged),
+            Resolved::DataType { key, called } => self.run_by_type(types, key, called),
         };
         let mut findings = found.unwrap_or_else(|error| Findings { failure: Some(error), ..Findings::default() });
         findings.conflicts = self.conflicts();
@@ -233,9 +235,9 @@ impl Trial {
         conflicts: &Columns,
         verdicts: &[Verdict],
     ) -> Result<Findings, ResolveError> {
-        let theirs = resolve.settle(self.shadow.candidate, conflicts)?;
+        let theirs = resolve.resolve(self.shadow.candidate, conflicts)?;
         if !conflicts.fits(&theirs) {
-            return Err(ResolveError::Nonsense("it names versions that do not exist".to_string()));
+            return Err(ResolveError::InvalidAnswer("it names versions that do not exist".to_string()));
         }
         let both = verdicts.iter().copied().zip(theirs).enumerate();
         let differing: Vec<(usize, (Verdict, Verdict))> = both.filter(|(_, (ours, theirs))| ours != theirs).collect();
@@ -257,7 +259,7 @@ impl Trial {
     ) -> Result<Findings, ResolveError> {
         let theirs = resolve.merge(self.shadow.candidate, siblings)?;
         if !theirs.fits(siblings.values.len()) {
-            return Err(ResolveError::Nonsense("it names versions that do not exist".to_string()));
+            return Err(ResolveError::InvalidAnswer("it names versions that do not exist".to_string()));
         }
         if shown(siblings, merged) == shown(siblings, &theirs) {
             return Ok(Findings::default());
@@ -335,14 +337,14 @@ impl SampleValue {
 
 /// The results of all trials since this process started, by keyspace.
 #[derive(Clone, Debug, Default)]
-pub struct Book(BTreeMap<KeyspaceId, Page>);
+pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
 
 /// The accumulated results of one keyspace's trials.
 #[derive(Clone, Debug)]
-pub struct Page {
+pub struct TrialReport {
     /// The active plugin and the candidate.
     pub shadow: Shadow,
-    pub figures: Figures,
+    pub stats: TrialStats,
     /// The candidate's most recent error.
     pub failure: Option<String>,
     /// Conflicts that the two plugins resolved differently, oldest first.
@@ -351,7 +353,7 @@ pub struct Page {
 
 /// Counts the conflicts of a keyspace's trials by result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Figures {
+pub struct TrialStats {
     /// Conflicts that the candidate received.
     pub conflicts: u64,
     /// Conflicts that the candidate resolved differently.
@@ -363,64 +365,64 @@ pub struct Figures {
     pub dropped: u64,
 }
 
-impl Page {
+impl TrialReport {
     #[must_use]
     pub fn new(shadow: Shadow) -> Self {
-        Self { shadow, figures: Figures::default(), failure: None, samples: VecDeque::new() }
+        Self { shadow, stats: TrialStats::default(), failure: None, samples: VecDeque::new() }
     }
 }
 
-impl Book {
+impl TrialLog {
     /// Starts a report for each new pair of active plugin and candidate, and deletes the reports of pairs that have
     /// ended.
-    pub fn turn(&mut self, shadows: &Shadows) {
-        self.0.retain(|keyspace, page| shadows.get(keyspace).is_some_and(|shadow| page.shadow.is_like(shadow)));
+    pub fn set_shadows(&mut self, shadows: &Shadows) {
+        self.0.retain(|keyspace, report| shadows.get(keyspace).is_some_and(|shadow| report.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
-            self.0.entry(keyspace).or_insert_with(|| Page::new(shadow)).shadow = shadow;
+            self.0.entry(keyspace).or_insert_with(|| TrialReport::new(shadow)).shadow = shadow;
         }
     }
 
     /// Adds the result of a trial to its keyspace's report. Ignores the result if the shadow has changed or ended.
-    pub fn note(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
-        let Some(page) = self.page(trial) else { return };
-        page.figures.conflicts += findings.conflicts;
-        page.figures.differs += findings.differs;
+    pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
+        let Some(report) = self.report(trial) else { return };
+        report.stats.conflicts += findings.conflicts;
+        report.stats.differs += findings.differs;
         if let Some(error) = findings.failure {
-            page.figures.failures += findings.conflicts;
-            page.failure = Some(error.to_string());
+            report.stats.failures += findings.conflicts;
+            report.failure = Some(error.to_string());
         }
-        page.samples.extend(findings.samples.into_iter().map(|sample| Sample { at_ms: now_ms, ..sample }));
-        let too_many = page.samples.len().saturating_sub(SAMPLES_MAX);
-        page.samples.drain(..too_many);
-        self.bound();
+        report.samples.extend(findings.samples.into_iter().map(|sample| Sample { at_ms: now_ms, ..sample }));
+        let too_many = report.samples.len().saturating_sub(SAMPLES_MAX);
+        report.samples.drain(..too_many);
+        self.evict_samples();
     }
 
     /// Counts a trial that was dropped without running the candidate.
-    pub fn pass_over(&mut self, trial: &Trial) {
-        if let Some(page) = self.page(trial) {
-            page.figures.dropped += trial.conflicts();
+    pub fn record_dropped(&mut self, trial: &Trial) {
+        if let Some(report) = self.report(trial) {
+            report.stats.dropped += trial.conflicts();
         }
     }
 
     #[must_use]
-    pub fn of(&self, keyspace: KeyspaceId) -> Option<&Page> {
+    pub fn of(&self, keyspace: KeyspaceId) -> Option<&TrialReport> {
         self.0.get(&keyspace)
     }
 
-    pub fn pages(&self) -> impl Iterator<Item = (KeyspaceId, &Page)> {
-        self.0.iter().map(|(keyspace, page)| (*keyspace, page))
+    pub fn reports(&self) -> impl Iterator<Item = (KeyspaceId, &TrialReport)> {
+        self.0.iter().map(|(keyspace, report)| (*keyspace, report))
     }
 
-    fn page(&mut self, trial: &Trial) -> Option<&mut Page> {
-        self.0.get_mut(&trial.keyspace).filter(|page| page.shadow.is_like(&trial.shadow))
+    fn report(&mut self, trial: &Trial) -> Option<&mut TrialReport> {
+        self.0.get_mut(&trial.keyspace).filter(|report| report.shadow.is_like(&trial.shadow))
     }
 
     /// Evicts samples from the keyspace that has the most, so that one keyspace can't displace the samples of the
     /// others.
-    fn bound(&mut self) {
-        while self.0.values().map(|page| page.samples.len()).sum::<usize>() > SAMPLES_OF_ALL_MAX {
-            let Some(page) = self.0.values_mut().max_by_key(|page| page.samples.len()) else { return };
-            page.samples.pop_front();
+    fn evict_samples(&mut self) {
+        while self.0.values().map(|report| report.samples.len()).sum::<usize>() > SAMPLES_OF_ALL_MAX {
+            let Some(report) = self.0.values_mut().max_by_key(|report| report.samples.len()) else { return };
+            report.samples.pop_front();
         }
     }
 }

@@ -31,7 +31,7 @@ mod work;
 
 pub use work::{SLICE_KEYS, found};
 
-use crate::index::digest::{Age, Range, Sums, root};
+use crate::index::digest::{Age, BucketDigests, Range, root};
 use crate::model::id::{Key, Place};
 use crate::model::record::Record;
 use crate::protocol::exchange::{Found, List, Prints, SyncAnswer, SyncAsk, SyncRefused, Work};
@@ -41,13 +41,13 @@ use bytes::Bytes;
 
 /// The next action that the caller must perform for a [`Session`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Turn {
+pub enum SyncAction {
     /// Send this request to the peer, then call [`Session::answered`].
     Ask(SyncAsk),
     /// Read from the local store, then call [`Session::found`].
     Work(Work),
     /// Merge these records into the local store, then call [`Session::merged`].
-    Absorb(Vec<(Key, Record)>),
+    Merge(Vec<(Key, Record)>),
     /// The session has ended.
     Done(End),
 }
@@ -58,12 +58,12 @@ pub enum End {
     /// There was no difference.
     Clean,
     /// The session repaired every difference that it found.
-    Mended,
+    Repaired,
     /// Some records were not stored. Either the receiver of a moving partition refused some, or the local disk
     /// repeatedly refused all.
     Partial,
     /// The session reached its limit on requests. The next session repairs the rest.
-    Cut,
+    StepLimit,
     /// The peer resolves conflicts with different plugins. An operator must intervene.
     PluginDrift,
     /// The peer refused a request.
@@ -71,22 +71,22 @@ pub enum End {
     /// The local store failed to read, or has records of a later epoch, so that the range has no digests.
     Unready,
     /// An answer did not match its request.
-    Nonsense,
+    InvalidAnswer,
 }
 
 impl End {
     /// Whether a retry of the comparison may succeed soon.
     #[must_use]
-    pub const fn passes(self) -> bool {
+    pub const fn is_transient(self) -> bool {
         let refused =
             matches!(self, Self::Refused(SyncRefused::Busy | SyncRefused::Unready | SyncRefused::OtherEpoch(_)));
-        refused || matches!(self, Self::Cut | Self::Unready)
+        refused || matches!(self, Self::StepLimit | Self::Unready)
     }
 }
 
 /// Counters of one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tally {
+pub struct SessionStats {
     /// The number of round trips.
     pub steps: u32,
     /// The approximate number of bytes sent and received.
@@ -103,11 +103,11 @@ pub struct Tally {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Session {
     range: Range,
-    code: u64,
+    plugin_hash: u64,
     nonce: u64,
     steps_max: u32,
     /// The local digests, kept until the peer has answered the root request.
-    mine: Sums,
+    local_digests: BucketDigests,
     /// Buckets to compare by sketches: they differ, and both owners have records in them.
     plan: VecDeque<u16>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
@@ -118,20 +118,20 @@ pub struct Session {
     lists: Vec<List>,
     /// The engine key up to which the peer was sent what it lacks in `lists`. `None` until `wants` has been derived
     /// from `lists`.
-    given: Option<Bytes>,
+    sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
     /// The engine key up to which this node has received the records in `wants`.
-    got: Bytes,
+    received_upto: Bytes,
     /// Whether an answer was too small for all records that changed when the peer merged them.
-    cut: bool,
+    truncated: bool,
     /// For each bucket, how often it was compared again because a wanted record changed during the session.
     replaced: BTreeMap<u16, u8>,
     /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
     partition_bits: u8,
-    tally: Tally,
+    stats: SessionStats,
     /// Whether this session only sends records, and merges none from the peer.
-    gives: bool,
+    push_only: bool,
     /// The number of versions that the peer did not store.
     missed: usize,
     /// The number of versions that the local disk did not store.
@@ -139,7 +139,7 @@ pub struct Session {
     /// The number of versions in the peer's last answer.
     offered: usize,
     /// The number of consecutive answers of which the local disk stored nothing.
-    in_vain: u32,
+    failed_merges: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -169,7 +169,7 @@ impl Bulk {
 
     /// Removes the buckets that a page has completed from the queue of `way`. If `more` is set, the transfer resumes
     /// after `next`.
-    fn turn(&mut self, way: Way, more: bool, next: Bytes) {
+    fn advance(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
         let at = Place::of_engine_key(&next).filter(|_| more && next > self.after);
@@ -184,45 +184,45 @@ const PAGE_BUCKETS: usize = 64;
 /// The approximate maximum of fingerprints in one request. More records would not fit into the answer.
 const WANTS_MAX: usize = 4_096;
 /// A bucket that keeps changing is compared this many times, and then fetched whole.
-const LOOKS_MAX: u8 = 4;
+const ATTEMPTS_MAX: u8 = 4;
 /// The session gives up after this many consecutive answers of which the local disk stored nothing.
-const IN_VAIN_MAX: u32 = 16;
+const FAILED_MERGES_MAX: u32 = 16;
 
 impl Session {
     /// Starts a comparison of `range`. `plugin_hash` is a hash of the resolvers of its keyspaces, and `nonce` is
     /// random.
     #[must_use]
-    pub fn new(range: Range, code: u64, nonce: u64, steps_max: u32, partition_bits: u8) -> (Self, Turn) {
+    pub fn new(range: Range, plugin_hash: u64, nonce: u64, steps_max: u32, partition_bits: u8) -> (Self, SyncAction) {
         let session = Self {
             range,
-            code,
+            plugin_hash,
             nonce,
             steps_max,
-            mine: Vec::new(),
+            local_digests: Vec::new(),
             plan: VecDeque::new(),
             bulk: Bulk::default(),
             page: Vec::new(),
             lists: Vec::new(),
-            given: None,
+            sent_upto: None,
             wants: Vec::new(),
-            got: Bytes::new(),
-            cut: false,
+            received_upto: Bytes::new(),
+            truncated: false,
             replaced: BTreeMap::new(),
             partition_bits,
-            tally: Tally::default(),
-            gives: false,
+            stats: SessionStats::default(),
+            push_only: false,
             missed: 0,
             refused: 0,
             offered: 0,
-            in_vain: 0,
+            failed_merges: 0,
         };
-        (session, Turn::Work(Work::Sums(range)))
+        (session, SyncAction::Work(Work::Digests(range)))
     }
 
     /// Turns the session into a handover by a former owner, which sends its records and merges none.
     #[must_use]
-    pub fn giving(self) -> Self {
-        Self { gives: true, ..self }
+    pub fn push_only(self) -> Self {
+        Self { push_only: true, ..self }
     }
 
     #[must_use]
@@ -232,62 +232,67 @@ impl Session {
 
     /// Whether the local disk stored every version that the peer sent.
     #[must_use]
-    pub fn is_taken(&self) -> bool {
+    pub fn stored_all(&self) -> bool {
         self.refused == 0
     }
 
     #[must_use]
-    pub fn tally(&self) -> Tally {
-        self.tally
+    pub fn stats(&self) -> SessionStats {
+        self.stats
     }
 
-    fn ask(&mut self, ask: SyncAsk) -> Turn {
-        self.tally.steps += 1;
-        self.tally.bytes += ask.bytes() as u64;
-        Turn::Ask(ask)
+    fn ask(&mut self, ask: SyncAsk) -> SyncAction {
+        self.stats.steps += 1;
+        self.stats.bytes += ask.bytes() as u64;
+        SyncAction::Ask(ask)
     }
 
-    fn next(&mut self) -> Turn {
+    fn next(&mut self) -> SyncAction {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
             // For a fetch, only local refusals count. The previous owners may refuse records because their disks stay
             // full until the move completes.
-            let lacking = if self.gives { self.missed } else { self.refused };
+            let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
-            return Turn::Done(if partial { End::Partial } else { End::Mended });
+            return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
         // A page of `plan` takes two requests: sketches and repair.
-        if !self.gives && self.tally.steps + 2 > self.steps_max {
-            return Turn::Done(End::Cut);
+        if !self.push_only && self.stats.steps + 2 > self.steps_max {
+            return SyncAction::Done(End::StepLimit);
         }
         if !self.wants.is_empty() {
-            return self.mend(Vec::new());
+            return self.repair(Vec::new());
         }
         if !self.lists.is_empty() {
-            return Turn::Work(Work::Differ { range, nonce, lists: self.lists.clone(), after: self.given.clone() });
+            return SyncAction::Work(Work::Differ {
+                range,
+                nonce,
+                lists: self.lists.clone(),
+                after: self.sent_upto.clone(),
+            });
         }
         if !self.plan.is_empty() {
             let buckets: Vec<u16> = self.plan.drain(..self.plan.len().min(PAGE_BUCKETS)).collect();
             self.page.clone_from(&buckets);
-            return Turn::Work(Work::Sketch { range, nonce, buckets });
+            return SyncAction::Work(Work::Sketch { range, nonce, buckets });
         }
         let after = self.bulk.after.clone();
         match bulk {
-            Some((Way::Push, buckets)) => Turn::Work(Work::Page { range, buckets, after, whole: false }),
+            Some((Way::Push, buckets)) => SyncAction::Work(Work::Page { range, buckets, after, whole: false }),
             Some((Way::Pull, buckets)) => self.ask(SyncAsk::Pull { range, buckets, after }),
-            None => Turn::Done(End::Mended),
+            None => SyncAction::Done(End::Repaired),
         }
     }
 
     /// Continues the session with the result of [`SyncAction::Work`].
-    pub fn found(&mut self, found: Found) -> Turn {
-        let Self { range, nonce, code, .. } = *self;
+    pub fn found(&mut self, found: Found) -> SyncAction {
+        let Self { range, nonce, plugin_hash, .. } = *self;
         match found {
-            Found::Sums(Some(sums)) => {
-                let root = root(&sums);
-                self.mine = sums;
-                self.ask(SyncAsk::Root { range, code, root })
+            Found::Digests(Some(digests)) => {
+                let root = root(&digests);
+                self.local_digests = digests;
+                self.ask(SyncAsk::Root { range, plugin: plugin_hash, root })
             }
             Found::Sketches(sketches) => {
                 // Buckets whose sketches did not fit go first on the next page.
@@ -298,32 +303,32 @@ impl Session {
             }
             Found::Differences { records, wants, more, next } => {
                 self.wants.extend(wants);
-                self.hand_on(more, next);
+                self.advance_lists(more, next);
                 if records.is_empty() {
                     return self.next();
                 }
-                self.mend(records)
+                self.repair(records)
             }
             Found::Records { records, more, next } => {
-                self.bulk.turn(Way::Push, more, next);
+                self.bulk.advance(Way::Push, more, next);
                 if records.is_empty() {
                     return self.next();
                 }
-                self.mend(records)
+                self.repair(records)
             }
-            Found::Sums(None) | Found::Failed => Turn::Done(End::Unready),
-            Found::Lists { .. } => Turn::Done(End::Nonsense),
+            Found::Digests(None) | Found::Failed => SyncAction::Done(End::Unready),
+            Found::Lists { .. } => SyncAction::Done(End::InvalidAnswer),
         }
     }
 
     /// Continues the session with the peer's answer to `asked`, the last request.
-    pub fn answered(&mut self, asked: &SyncAsk, answer: SyncAnswer) -> Turn {
-        self.tally.bytes += answer.bytes() as u64;
+    pub fn answered(&mut self, asked: &SyncAsk, answer: SyncAnswer) -> SyncAction {
+        self.stats.bytes += answer.bytes() as u64;
         match (asked, answer) {
-            (_, SyncAnswer::Refused(refused)) => Turn::Done(End::Refused(refused)),
-            (SyncAsk::Root { .. }, SyncAnswer::Same) => Turn::Done(End::Clean),
-            (SyncAsk::Root { .. }, SyncAnswer::Drift) => Turn::Done(End::PluginDrift),
-            (SyncAsk::Root { .. }, SyncAnswer::Sums(theirs)) if theirs.len() == self.mine.len() => {
+            (_, SyncAnswer::Refused(refused)) => SyncAction::Done(End::Refused(refused)),
+            (SyncAsk::Root { .. }, SyncAnswer::Same) => SyncAction::Done(End::Clean),
+            (SyncAsk::Root { .. }, SyncAnswer::Drift) => SyncAction::Done(End::PluginDrift),
+            (SyncAsk::Root { .. }, SyncAnswer::Digests(theirs)) if theirs.len() == self.local_digests.len() => {
                 self.plan_for(&theirs);
                 self.next()
             }
@@ -331,72 +336,72 @@ impl Session {
                 // The lists must match the requested sketches, in order and without duplicates.
                 let mut asked = sketches.iter();
                 if !lists.iter().all(|list| asked.any(|s| s.bucket == list.bucket && s.bits == list.bits)) {
-                    return Turn::Done(End::Nonsense);
+                    return SyncAction::Done(End::InvalidAnswer);
                 }
                 let covered = (covered as usize).clamp(1, sketches.len().max(1));
                 for sketch in sketches.iter().skip(covered).rev() {
                     self.plan.push_front(sketch.bucket);
                 }
-                if self.gives {
-                    self.hand_over(lists);
+                if self.push_only {
+                    self.plan_handover(lists);
                 } else {
-                    again(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.bucket));
-                    (self.lists, self.given) = (lists, None);
+                    requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.bucket));
+                    (self.lists, self.sent_upto) = (lists, None);
                 }
                 self.next()
             }
-            (SyncAsk::Mend { wants, .. }, SyncAnswer::Records { records, more, next, refused }) => {
+            (SyncAsk::Repair { wants, .. }, SyncAnswer::Records { records, more, next, refused }) => {
                 self.missed += refused as usize;
-                self.got(wants.len(), &records, more, next);
+                self.advance_wants(wants.len(), &records, more, next);
                 self.take(records)
             }
             (SyncAsk::Pull { .. }, SyncAnswer::Records { records, more, next, .. }) => {
-                self.bulk.turn(Way::Pull, more, next);
+                self.bulk.advance(Way::Pull, more, next);
                 self.take(records)
             }
-            _ => Turn::Done(End::Nonsense),
+            _ => SyncAction::Done(End::InvalidAnswer),
         }
     }
 
     fn plan_for(&mut self, theirs: &[u64]) {
-        for (bucket, (mine, theirs)) in (0..).zip(self.mine.iter().zip(theirs)) {
+        for (bucket, (mine, theirs)) in (0..).zip(self.local_digests.iter().zip(theirs)) {
             match (*mine as u64, *theirs) {
                 (mine, theirs) if mine == theirs => continue,
-                (0, _) if self.gives => continue,
+                (0, _) if self.push_only => continue,
                 (0, _) => self.bulk.pull.push_back(bucket),
                 (_, 0) => self.bulk.push.push_back(bucket),
                 _ => self.plan.push_back(bucket),
             }
-            self.tally.buckets += 1;
+            self.stats.buckets += 1;
         }
-        self.mine = Vec::new();
+        self.local_digests = Vec::new();
     }
 
     /// Plans a handover from the peer's lists. If the first list is truncated, a retry would not list more, so its
     /// bucket is pushed whole. Buckets of other truncated lists are requested again, until each is complete or comes
     /// first.
-    fn hand_over(&mut self, mut lists: Vec<List>) {
+    fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
             self.bulk.push.insert(at, *bucket);
             lists.remove(0);
         }
-        again(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.bucket));
-        (self.lists, self.given) = (lists, Some(Bytes::new()));
+        requeue(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.bucket));
+        (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
     /// Drops the completed lists, after this node has read the records that the peer lacks up to the engine key `next`.
-    fn hand_on(&mut self, more: bool, next: Bytes) {
+    fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
         self.lists.drain(..at.unwrap_or(self.lists.len()));
-        self.given = Some(next);
+        self.sent_upto = Some(next);
     }
 
     /// Sends `records` to the peer, and requests as many missing records as may fit into the answer.
-    fn mend(&mut self, records: Vec<(Key, Record)>) -> Turn {
+    fn repair(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
         let Self { range, nonce, .. } = *self;
-        self.tally.sent += records.len() as u64;
+        self.stats.sent += records.len() as u64;
         let (mut wants, mut prints) = (Vec::new(), 0);
         for want in &self.wants {
             if prints >= WANTS_MAX {
@@ -405,12 +410,12 @@ impl Session {
             prints += want.prints.len();
             wants.push(want.clone());
         }
-        self.ask(SyncAsk::Mend { range, nonce, records, wants, after: self.got.clone() })
+        self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
     /// Removes the received records from the first `asked` entries of `wants`. The peer has answered up to the engine
     /// key `next`.
-    fn got(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
+    fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
             work::print(self.nonce, &engine_key, record).1
@@ -419,28 +424,28 @@ impl Session {
         for want in self.wants.iter_mut().take(asked) {
             want.prints.retain(|print| !there.contains(print));
         }
-        self.cut |= more && next == self.got;
+        self.truncated |= more && next == self.received_upto;
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
         // A record that did not arrive has changed since it was listed, through a client's write or this session's
         // repair. A move needs every record, and a truncated answer omitted some, so both compare the bucket again.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
-        if self.range.age == Age::Any || self.cut {
+        if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
-                self.look_again(bucket);
+                self.compare_again(bucket);
             }
         }
-        self.got = if more { next } else { Bytes::new() };
+        self.received_upto = if more { next } else { Bytes::new() };
     }
 
     /// Queues a bucket for another comparison. A hot key changes before every fetch, so after [`ATTEMPTS_MAX`] attempts
     /// the whole bucket is fetched instead.
-    fn look_again(&mut self, bucket: u16) {
+    fn compare_again(&mut self, bucket: u16) {
         let times = self.replaced.entry(bucket).or_default();
         *times += 1;
-        if *times < LOOKS_MAX {
-            return again(&mut self.plan, core::iter::once(bucket));
+        if *times < ATTEMPTS_MAX {
+            return requeue(&mut self.plan, core::iter::once(bucket));
         }
         let at = self.bulk.pull.partition_point(|other| *other < bucket);
         if self.bulk.pull.get(at) != Some(&bucket) {
@@ -448,29 +453,29 @@ impl Session {
         }
     }
 
-    fn take(&mut self, records: Vec<(Key, Record)>) -> Turn {
-        if records.is_empty() || self.gives {
+    fn take(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
+        if records.is_empty() || self.push_only {
             return self.next();
         }
-        self.tally.received += records.len() as u64;
+        self.stats.received += records.len() as u64;
         self.offered = records.iter().map(|(_, record)| record.versions().len()).sum();
-        Turn::Absorb(records)
+        SyncAction::Merge(records)
     }
 
     /// Continues the session after [`SyncAction::Merge`]. `missed` is the number of versions that were not stored; the
     /// next session finds them again.
-    pub fn absorbed(&mut self, missed: usize) -> Turn {
+    pub fn merged(&mut self, missed: usize) -> SyncAction {
         self.refused += missed;
-        self.in_vain = if missed < self.offered { 0 } else { self.in_vain + u32::from(missed > 0) };
-        if self.in_vain == IN_VAIN_MAX {
-            return Turn::Done(End::Partial);
+        self.failed_merges = if missed < self.offered { 0 } else { self.failed_merges + u32::from(missed > 0) };
+        if self.failed_merges == FAILED_MERGES_MAX {
+            return SyncAction::Done(End::Partial);
         }
         self.next()
     }
 }
 
 /// Appends the buckets to `plan`, unless they are already queued.
-fn again(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
+fn requeue(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
     for bucket in buckets {
         if !plan.contains(&bucket) {
             plan.push_back(bucket);

@@ -40,7 +40,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let (last, others) = storage.adapter.0.split_last().context("storage.adapter names no adapter")?;
     let (mut values, mut names) = (Vec::new(), Vec::new());
     for link in others {
-        let opened = ask(sandbox, link, storage)?;
+        let opened = load(sandbox, link, storage)?;
         let plan = opened.plan.as_ref().map(|StoragePlan { engine, .. }| engine.as_str());
         if let Some(engine) = plan.or(opened.engine.as_ref().map(|engine| engine.name())) {
             bail!(
@@ -62,7 +62,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     } else {
         let mut last = last.clone();
         last.options.extend(storage.options.clone());
-        let opened = ask(sandbox, &last, storage)?;
+        let opened = load(sandbox, &last, storage)?;
         names.push(format!("{} {}", opened.info.name, opened.info.version));
         let options = engine_of(defaults, &opened)?.with_context(|| {
             format!("the storage adapter {} selects no engine; add an engine after it in storage.adapter", last.adapter)
@@ -89,7 +89,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     Ok(Chosen { options, adapters: Adapters { chain, earlier }, values, name })
 }
 
-fn ask(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<OpenedAdapter> {
+fn load(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<OpenedAdapter> {
     let name = &link.adapter;
     let source = match name {
         Adapter::Memory => bail!("the engine memory has no storage adapter"),
@@ -115,7 +115,7 @@ fn ask(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Open
 
 /// The options of the shadow engine. It receives the values after the adapters of the main chain have transformed them.
 fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
-    let opened = ask(sandbox, link, storage)?;
+    let opened = load(sandbox, link, storage)?;
     let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
         format!("storage.shadow needs an adapter that only selects an engine, and {} does not", link.adapter)
     })?;
@@ -132,7 +132,7 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     let uploaded = links.filter(|link| matches!(link.adapter, Adapter::Component(_)));
     let mut engines = Components::default();
     for link in uploaded.chain([&Adapter::Bitcask.into()]) {
-        engines.0.extend(ask(sandbox, link, storage)?.engine.map(|engine| engine as Arc<dyn StartEngine>));
+        engines.0.extend(load(sandbox, link, storage)?.engine.map(|engine| engine as Arc<dyn StartEngine>));
     }
     Ok(engines)
 }
@@ -146,7 +146,7 @@ fn earlier(
 ) -> anyhow::Result<Vec<Arc<dyn Adapt>>> {
     let mut earlier: Vec<Arc<dyn Adapt>> = Vec::new();
     for link in &storage.earlier {
-        let OpenedAdapter { values, engine, .. } = ask(sandbox, link, storage)?;
+        let OpenedAdapter { values, engine, .. } = load(sandbox, link, storage)?;
         if engine.is_some() {
             // Plugin engines are loaded by `engines`.
             continue;
@@ -163,7 +163,7 @@ fn earlier(
         let is_known = chain.iter().any(|a| a.form() == *form) || earlier.iter().any(|a| a.form() == *form);
         // The compression adapter needs no secrets, so it is loaded even if `storage.previous_adapters` omits it.
         if !is_known && form.starts_with("compress ") {
-            let opened = ask(sandbox, &Adapter::Compress.into(), storage)?;
+            let opened = load(sandbox, &Adapter::Compress.into(), storage)?;
             earlier.extend(opened.values.map(|values| values as Arc<dyn Adapt>));
         }
     }

@@ -8,18 +8,18 @@ use crate::cluster::epoch_log::{EpochLog, LogStatus, ProposeError};
 use crate::cluster::plugins::Plugins;
 use crate::format::keys::ClusterKeys;
 use crate::format::token::Tokens;
-use crate::net::{Intake, Stopping};
+use crate::net::{BufferBudget, Stopping};
 use crate::observe::metrics::{Metrics, disk_faults, shadow_samples};
 use crate::observe::trace::Tracer;
 use crate::os::lifecycle::Lifecycle;
 use crate::os::memory::Budget;
-use crate::runtime::disk::SharedOutlines;
+use crate::runtime::disk::SharedMetaCache;
 use crate::runtime::peer::{PeerWire, Trust};
 use crate::security::Security;
 use crate::service::call::{Call, OperatorCall};
 use crate::service::handle::{Handle, Site};
-use crate::service::pace::Scans;
-use crate::service::view::PumpView;
+use crate::service::pace::StreamLimits;
+use crate::service::view::NodeView;
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
@@ -52,7 +52,7 @@ impl EpochLog for LateLog {
 }
 
 /// The receiving ends of the queues from the API servers to the event loop.
-pub(super) struct Asked {
+pub(super) struct CallQueues {
     pub(super) calls: mpsc::Receiver<Call>,
     pub(super) operators: mpsc::Receiver<OperatorCall>,
 }
@@ -68,7 +68,7 @@ pub(super) struct Basics {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) tracer: Option<Tracer>,
     pub(super) budget: Budget,
-    pub(super) outlines: Arc<SharedOutlines>,
+    pub(super) meta_cache: Arc<SharedMetaCache>,
 }
 
 /// The gRPC and HTTP servers, and their handle to the node.
@@ -81,12 +81,12 @@ pub(super) struct Front {
 
 impl Front {
     /// Starts both servers.
-    pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, Asked) {
+    pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, CallQueues) {
         let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
         let (operators, operator_queue) = mpsc::channel(OPERATORS_MAX);
-        let builtin = Sandbox::builtin_code().into_iter().map(|(name, hash, role)| (name.to_owned(), hash, role));
-        let view = Arc::new(ArcSwap::from_pointee(PumpView::default()));
+        let builtin = Sandbox::builtin_plugins().into_iter().map(|(name, hash, role)| (name.to_owned(), hash, role));
+        let view = Arc::new(ArcSwap::from_pointee(NodeView::default()));
         let seen = Arc::clone(&view);
         metrics.register(Box::new(move || disk_faults(&seen.load().scrub.faults)));
         let state = Arc::new(ArcSwap::from_pointee(State::default()));
@@ -101,8 +101,8 @@ impl Front {
             metrics: Arc::clone(metrics),
             serves_metrics: config.metrics.enabled,
             http_origins: Arc::new(config.listen.http_origins.clone()),
-            scans: Scans::new(&config.limits),
-            intake: Intake::new(budget.intake),
+            scans: StreamLimits::new(&config.limits),
+            buffer_budget: BufferBudget::new(budget.intake),
             epoch_log: Arc::clone(&log) as Arc<dyn EpochLog>,
             state,
             view,
@@ -126,18 +126,18 @@ impl Front {
         let (stopping, mut surfaces) = (Stopping::new(stopped), JoinSet::new());
         surfaces.spawn(grpc::serve(grpc, handle.clone(), stopping.clone().wait()));
         surfaces.spawn(http::serve(http, handle.clone(), stopping.wait()));
-        (Self { handle, log, surfaces, stop }, Asked { calls: call_queue, operators: operator_queue })
+        (Self { handle, log, surfaces, stop }, CallQueues { calls: call_queue, operators: operator_queue })
     }
 
     /// Connects the servers to the epoch log, after it has started.
-    pub(super) fn log_runs(&self, log: Arc<dyn EpochLog>) {
+    pub(super) fn attach_log(&self, log: Arc<dyn EpochLog>) {
         self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());
         self.log.0.get_or_init(|| log);
     }
 
     /// Waits until one of the servers exits on its own, and returns its result.
-    pub(super) async fn broke(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn exited(&mut self) -> anyhow::Result<()> {
         self.surfaces
             .join_next()
             .await

@@ -2,7 +2,7 @@
 
 use crate::observe::metrics::{Metrics, Sample, SampleKind, plain, resident_bytes};
 use crate::os::memory::Budget;
-use crate::runtime::disk::SharedOutlines;
+use crate::runtime::disk::SharedMetaCache;
 use anyhow::Context as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,35 +23,35 @@ pub(super) fn log(budget: &Budget) {
 }
 
 /// Creates the metadata cache and its metrics. With a memory limit, a task resizes the cache periodically.
-pub(super) fn outlines(
+pub(super) fn meta_cache(
     budget: &Budget,
     metrics: &Metrics,
     tasks: &mut JoinSet<()>,
-) -> anyhow::Result<Arc<SharedOutlines>> {
-    let outlines = SharedOutlines::new(budget.outlines_now(0, resident_bytes()));
-    let outlines = Arc::new(outlines.context("can't get random numbers from the system")?);
-    let (seen, bytes_max) = (Arc::clone(&outlines), budget.outlines);
+) -> anyhow::Result<Arc<SharedMetaCache>> {
+    let meta_cache = SharedMetaCache::new(budget.meta_cache_now(0, resident_bytes()));
+    let meta_cache = Arc::new(meta_cache.context("can't get random numbers from the system")?);
+    let (seen, bytes_max) = (Arc::clone(&meta_cache), budget.meta_cache);
     metrics.register(Box::new(move || samples(&seen, bytes_max)));
     if budget.limit.is_some() {
-        tasks.spawn(keep_within(Arc::new(budget.clone()), Arc::clone(&outlines)));
+        tasks.spawn(keep_within(Arc::new(budget.clone()), Arc::clone(&meta_cache)));
     }
-    Ok(outlines)
+    Ok(meta_cache)
 }
 
-async fn keep_within(budget: Arc<Budget>, outlines: Arc<SharedOutlines>) {
+async fn keep_within(budget: Arc<Budget>, meta_cache: Arc<SharedMetaCache>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        let (budget, outlines) = (Arc::clone(&budget), Arc::clone(&outlines));
-        let resize = move || outlines.resize(budget.outlines_now(outlines.usage().bytes, resident_bytes()));
+        let (budget, meta_cache) = (Arc::clone(&budget), Arc::clone(&meta_cache));
+        let resize = move || meta_cache.resize(budget.meta_cache_now(meta_cache.usage().bytes, resident_bytes()));
         if spawn_blocking(resize).await.is_err() {
             return;
         }
     }
 }
 
-fn samples(outlines: &SharedOutlines, bytes_max: u64) -> Vec<Sample> {
+fn samples(meta_cache: &SharedMetaCache, bytes_max: u64) -> Vec<Sample> {
     let gauge = |name, help, value| plain(name, help, SampleKind::Gauge, value);
-    let usage = outlines.usage();
+    let usage = meta_cache.usage();
     vec![
         gauge("outline_cache_keys", "Keys whose metadata is in memory, so that a write needs no read", usage.keys),
         gauge("outline_cache_bytes", "Memory that the metadata cache uses, bytes", usage.bytes),

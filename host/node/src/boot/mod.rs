@@ -18,7 +18,7 @@ mod supervisor;
 mod signals;
 
 use crate::boot::config::{Config, JoinPolicy};
-use crate::cluster::epoch_log::storage::PatientStore;
+use crate::cluster::epoch_log::storage::RetryingStore;
 use crate::cluster::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
 use crate::cluster::{gossip, plugins};
 use crate::format::keys::ClusterKeys;
@@ -29,13 +29,13 @@ use crate::os::clock::NodeClock;
 use crate::os::lifecycle::{Lifecycle, Opened};
 use crate::runtime::disk::{Disk, DiskParts, SharedDigests};
 use crate::runtime::event::Event;
-use crate::runtime::event_loop::{self, Ended, PumpParts};
+use crate::runtime::event_loop::{self, EventLoopParts, ExitReason};
 use crate::runtime::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
 use crate::security::Security;
 use crate::service::handle::Handle;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use front::{Asked, Basics, Front};
+use front::{Basics, CallQueues, Front};
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, LEVEL, Refusal, State};
 use mks_logic::index::digest::DigestTable;
@@ -51,7 +51,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 pub use storage::lock;
-use supervisor::{News, Supervisor};
+use supervisor::{Notification, Supervisor};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -65,7 +65,7 @@ const OPERATORS_MAX: usize = 16;
 /// The capacity of the event loop's queue of events. One event can carry many messages or disk results.
 const EVENTS_MAX: usize = 4_096;
 /// How often a start that reads or copies every record logs its progress.
-const OPENING_SAID: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Threads that read the disk.
 const READERS: usize = 1;
 
@@ -112,8 +112,19 @@ fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
     let tracer = config.traces.endpoint.as_deref().map(|endpoint| Tracer::new(endpoint, me)).transpose();
     let tracer = tracer.context("can't use traces.endpoint")?;
     let budget = config.memory_budget();
-    let outlines = memory::outlines(&budget, &metrics, tasks)?;
-    Ok(Basics { key, security, trust, metrics, sandbox, plugins, lifecycle: Arc::default(), tracer, budget, outlines })
+    let meta_cache = memory::meta_cache(&budget, &metrics, tasks)?;
+    Ok(Basics {
+        key,
+        security,
+        trust,
+        metrics,
+        sandbox,
+        plugins,
+        lifecycle: Arc::default(),
+        tracer,
+        budget,
+        meta_cache,
+    })
 }
 
 /// Opens the ports, the store and the epoch log, and serves.
@@ -127,7 +138,7 @@ async fn start(
     let (listen, mut stopped) = (&config.listen, stop.subscribe());
     let (client, http) = (bind("clients", listen.client).await?, bind("HTTP", listen.http).await?);
     let (client_address, http_address) = (client.local_addr()?, http.local_addr()?);
-    let (mut front, asked) = Front::open(&config, &basics, client, http);
+    let (mut front, queues) = Front::open(&config, &basics, client, http);
     tasks.spawn(supervisor.clone().follow(front.handle.clone()));
     let Basics { sandbox, metrics, lifecycle, trust, .. } = &basics;
     let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
@@ -136,34 +147,34 @@ async fn start(
     // Bind the peer port only after the store is open: other nodes would wait on a port that does not respond.
     let peer = Arc::new(bind("other nodes", listen.peer).await?);
     let peer_address = peer.local_addr()?;
-    let gossip = UdpSocket::bind(peer_address).map_err(|error| taken("gossip (UDP)", peer_address, error))?;
+    let gossip = UdpSocket::bind(peer_address).map_err(|error| bind_error("gossip (UDP)", peer_address, error))?;
     let addresses = listen.advertised(client_address, peer_address, http_address);
     lifecycle.opened.get_or_init(|| opened.clone());
-    supervisor.tell(News::Started);
-    let log_store = Arc::new(PatientStore::new(Arc::clone(&opened.store)));
-    let wire = PeerWire::new(trust.clone()).beside(&peer);
+    supervisor.notify(Notification::Started);
+    let log_store = Arc::new(RetryingStore::new(Arc::clone(&opened.store)));
+    let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
     let log = tokio::select! {
         log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, wire)) => log?,
-        broke = front.broke() => return broke,
+        broke = front.exited() => return broke,
         _ = stopped.wait_for(|stop| *stop) => return Ok(()),
     };
     let peer = Arc::into_inner(peer).expect("only the start of the log borrows the port");
     log_store.set_waiting(true);
-    front.log_runs(Arc::clone(&log) as _);
+    front.attach_log(Arc::clone(&log) as _);
     tracing::info!(
         node = %config.node.id, client = %addresses.client, peer = %addresses.peer, http = %addresses.http,
         engine = opened.store.stats().engine, adapter = opened.adapter, "the node has started"
     );
-    Booted { config, basics, opened, log, log_store, stop, stopped }.serve((peer, gossip), (front, asked), tasks).await
+    Booted { config, basics, opened, log, log_store, stop, stopped }.serve((peer, gossip), (front, queues), tasks).await
 }
 
-async fn bind(whom: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| taken(whom, address, error))
+async fn bind(purpose: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address).await.map_err(|error| bind_error(purpose, address, error))
 }
 
-fn taken(whom: &str, address: SocketAddr, error: std::io::Error) -> anyhow::Error {
+fn bind_error(purpose: &str, address: SocketAddr, error: std::io::Error) -> anyhow::Error {
     let hint = "choose another address in [listen], or stop the program that uses it";
-    anyhow::Error::new(error).context(format!("can't listen for {whom} on {address}: {hint}"))
+    anyhow::Error::new(error).context(format!("can't listen for {purpose} on {address}: {hint}"))
 }
 
 fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, wire: PeerWire) -> RaftOptions {
@@ -198,7 +209,7 @@ struct Booted {
     basics: Basics,
     opened: Opened,
     log: Arc<RaftLog>,
-    log_store: Arc<PatientStore>,
+    log_store: Arc<RetryingStore>,
     stop: watch::Sender<bool>,
     stopped: watch::Receiver<bool>,
 }
@@ -207,24 +218,24 @@ impl Booted {
     async fn serve(
         mut self,
         (peer, gossip): (TcpListener, UdpSocket),
-        (front, asked): (Front, Asked),
+        (front, queues): (Front, CallQueues),
         tasks: &mut JoinSet<()>,
     ) -> anyhow::Result<()> {
         let handle = front.handle.clone();
         let (events, event_queue) = mpsc::channel(EVENTS_MAX);
         let control: Arc<dyn ControlPlane> = Arc::new(Control(Arc::clone(&self.log)));
         let (peers_stop, peers_stopped) = watch::channel(false);
-        let (pump_runs, runs) = watch::channel(false);
+        let (event_loop_started, started) = watch::channel(false);
         tasks.spawn(peer::serve(
             peer,
             self.basics.trust.clone(),
             handle.clone(),
-            (events.clone(), runs),
+            (events.clone(), started),
             control,
             Stopping::new(peers_stopped),
         ));
         // The event loop stops after the client ports, because it must answer their remaining requests.
-        let (pump_stop, pump_stopped) = watch::channel(false);
+        let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
                 Ok(Some(digests)) => {
@@ -232,18 +243,19 @@ impl Booted {
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;
                     let pause = Duration::from_millis(self.config.limits.plugin_pause_ms);
-                    tasks.spawn(plugins::keep(
+                    tasks.spawn(plugins::reconcile_plugins(
                         Arc::clone(&self.basics.plugins),
                         self.config.node.id,
                         log,
                         source,
                         pause,
                     ));
-                    let parts = self.pump_parts(&handle, state, digests, gossip, (events, event_queue), asked)?;
-                    let pump = tokio::spawn(event_loop::run(parts, pump_stopped));
-                    handle.lifecycle.run();
-                    let _ = pump_runs.send(true);
-                    self.until_stopped(pump, front, pump_stop).await
+                    let parts =
+                        self.event_loop_parts(&handle, state, digests, gossip, (events, event_queue), queues)?;
+                    let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
+                    handle.lifecycle.set_running();
+                    let _ = event_loop_started.send(true);
+                    self.until_stopped(loop_task, front, event_loop_stop).await
                 }
                 Ok(None) => Ok(()),
                 Err(error) => Err(error),
@@ -277,15 +289,15 @@ impl Booted {
         }
     }
 
-    fn pump_parts(
+    fn event_loop_parts(
         &self,
         handle: &Handle,
         state: Arc<State>,
-        (digests, unsure): (SharedDigests, Vec<Key>),
+        (digests, unverified): (SharedDigests, Vec<Key>),
         gossip: UdpSocket,
         (events, event_queue): (mpsc::Sender<Event>, mpsc::Receiver<Event>),
-        asked: Asked,
-    ) -> anyhow::Result<PumpParts> {
+        queues: CallQueues,
+    ) -> anyhow::Result<EventLoopParts> {
         let me = self.config.node.id;
         let counted = Arc::clone(&self.basics.metrics);
         let on_drop = Arc::new(move |reason| counted.gossip_dropped(reason));
@@ -299,22 +311,22 @@ impl Booted {
             types: Arc::clone(&self.basics.sandbox) as _,
             partition_bits: state.partition_bits,
             metrics: Arc::clone(&self.basics.metrics),
-            outlines: Arc::clone(&self.basics.outlines) as _,
+            meta_cache: Arc::clone(&self.basics.meta_cache) as _,
             digests: Arc::clone(&digests) as _,
-            mints: Arc::default(),
+            dots: Arc::default(),
             shadows: Arc::clone(self.basics.plugins.shadows()),
             clock: Arc::clone(&clock),
             events: events.clone(),
         };
         let node = Node::new(NodeOptions {
             me,
-            opening: self.log.opening(),
+            boot_id: self.log.boot_id(),
             limits: self.config.limits.clone(),
             gossip: self.config.gossip,
-            seed: seed(self.log.opening()),
-            unsure,
+            seed: seed(self.log.boot_id()),
+            unverified,
         });
-        Ok(PumpParts {
+        Ok(EventLoopParts {
             node,
             me,
             resolve: Arc::clone(&self.basics.sandbox) as _,
@@ -330,8 +342,8 @@ impl Booted {
             },
             metrics: Arc::clone(&self.basics.metrics),
             tracer: handle.tracer.clone(),
-            calls: asked.calls,
-            operators: asked.operators,
+            calls: queues.calls,
+            operators: queues.operators,
             events: event_queue,
             states: self.log.watch(),
             proposals: proposals::start(Arc::clone(&self.log), &self.config, Arc::clone(&handle.lifecycle)),
@@ -353,16 +365,16 @@ impl Booted {
         let keyspaces: Vec<_> = state.all_copies_max().collect();
         let (store, lifecycle, stopped) = (Arc::clone(&self.opened.store), Arc::clone(lifecycle), self.stopped.clone());
         let open = move || {
-            let (about, mut said) = (store.stats().records_estimate, Instant::now());
+            let (about, mut logged) = (store.stats().records_estimate, Instant::now());
             let mut watch = |records| {
                 lifecycle.digested.store(records, Ordering::Relaxed);
-                if said.elapsed() > OPENING_SAID {
-                    said = Instant::now();
+                if logged.elapsed() > PROGRESS_INTERVAL {
+                    logged = Instant::now();
                     tracing::info!(records, about, "computing digests: reading every record once");
                 }
                 !*stopped.borrow()
             };
-            let table = DigestTable::open_watched(&*store, keyspaces, &mut watch);
+            let table = DigestTable::open_with_progress(&*store, keyspaces, &mut watch);
             Ok::<_, StoreError>((table?, scrub::unsure(&*store)?))
         };
         let table = tokio::task::spawn_blocking(open).await.context("the thread that loads the digests panicked")?;
@@ -373,22 +385,22 @@ impl Booted {
     /// Serves until a stop is requested or a component fails. Then closes the client ports, and stops the event loop.
     async fn until_stopped(
         &mut self,
-        mut pump: tokio::task::JoinHandle<Ended>,
+        mut loop_task: tokio::task::JoinHandle<ExitReason>,
         mut front: Front,
-        pump_stop: watch::Sender<bool>,
+        event_loop_stop: watch::Sender<bool>,
     ) -> anyhow::Result<()> {
         let mut fenced = self.log.fenced();
         let early = tokio::select! {
-            ended = &mut pump => Some(ended.context("the main task panicked")?.into()),
+            ended = &mut loop_task => Some(ended.context("the main task panicked")?.into()),
             reason = fenced.wait_for(Option::is_some) => fence(self.config.node.id, reason.ok()),
-            broke = front.broke() => broke.err(),
+            broke = front.exited() => broke.err(),
             _ = self.stopped.wait_for(|stop| *stop) => None,
         };
         tracing::info!("stopping: finishing the requests in progress, accepting no new ones");
         front.close().await;
-        let _ = pump_stop.send(true);
-        if !pump.is_finished() {
-            drop(pump.await);
+        let _ = event_loop_stop.send(true);
+        if !loop_task.is_finished() {
+            drop(loop_task.await);
         }
         let _ = self.stop.send(true);
         early.map_or(Ok(()), Err)
@@ -410,8 +422,8 @@ fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<a
 }
 
 /// Derives the seed of the logic's random numbers from the boot id. Gossip needs randomness, but no secrecy.
-fn seed(opening: u128) -> u64 {
-    (opening >> 64) as u64 ^ opening as u64
+fn seed(boot_id: u128) -> u64 {
+    (boot_id >> 64) as u64 ^ boot_id as u64
 }
 
 /// Passes control calls from other nodes to the epoch log.

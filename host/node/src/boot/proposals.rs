@@ -4,7 +4,7 @@ use crate::boot::config::Config;
 use crate::cluster::epoch_log::{EpochLog as _, RaftLog};
 use crate::os::clock::wall_ms;
 use crate::os::lifecycle::Lifecycle;
-use mks_logic::cluster::{Entry, Standing};
+use mks_logic::cluster::{Entry, MemberState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,8 +20,8 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
     tokio::spawn(async move {
         let mut drains_since = None;
         while let Some(entry) = queue.recv().await {
-            let standing = log.watch().borrow().members.get(&me).map(|member| member.standing);
-            drains_since = drains_since.filter(|_| standing == Some(Standing::Leaving));
+            let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
+            drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
             // A node can't serve requests after it has left, so it drains first.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()

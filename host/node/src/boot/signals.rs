@@ -1,7 +1,7 @@
 //! Handles Unix signals: SIGTERM and SIGINT stop the node, and SIGHUP reloads its configuration.
 
 use super::reload::Reload;
-use super::supervisor::{News, Supervisor};
+use super::supervisor::{Notification, Supervisor};
 use crate::boot::config::Config;
 use crate::os::lifecycle::Lifecycle;
 use crate::security::Security;
@@ -32,8 +32,8 @@ impl StopSignals {
     ) {
         self.next().await;
         lifecycle.drain();
-        supervisor.tell(News::Stopping);
-        if lifecycle.runs() && !drain.is_zero() {
+        supervisor.notify(Notification::Stopping);
+        if lifecycle.is_running() && !drain.is_zero() {
             tracing::info!(?drain, "draining: /ready answers 503, and requests are still served");
             drop(tokio::time::timeout(drain, self.next()).await);
         }
@@ -80,16 +80,16 @@ impl OtherSignals {
                 _ = self.second.recv() => { tracing::info!("SIGUSR2 changes nothing"); continue }
             }
             // A completed reload sends `READY=1`, which would be wrong for a node that is starting or stopping.
-            let tell = |news| {
-                if lifecycle.opened.get().is_some() && !lifecycle.drains() {
-                    supervisor.tell(news);
+            let notify = |notification| {
+                if lifecycle.opened.get().is_some() && !lifecycle.is_draining() {
+                    supervisor.notify(notification);
                 }
             };
-            tell(News::Reloading);
+            notify(Notification::Reloading);
             security.reload_now();
             let (running, reload) = (running.clone(), reload.clone());
             drop(tokio::task::spawn_blocking(move || reload.apply(&running)).await);
-            tell(News::Reloaded);
+            notify(Notification::Reloaded);
         }
     }
 }

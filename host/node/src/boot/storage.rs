@@ -1,6 +1,6 @@
 //! Starts the plugin sandbox, and opens the store with the configured storage adapters.
 
-use super::OPENING_SAID;
+use super::PROGRESS_INTERVAL;
 use crate::boot::adapters::{self, Chosen};
 use crate::boot::config::Config;
 use crate::cluster::plugins::Plugins;
@@ -10,7 +10,7 @@ use crate::os::priority;
 use anyhow::Context as _;
 use mks_logic::model::id::NodeId;
 use mks_sandbox::{Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
-use mks_store::{Engine, OpenError, Swapping};
+use mks_store::{Engine, OpenError, SwapProgress};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
@@ -72,8 +72,8 @@ pub(super) async fn open(
     // thread of a plugin engine, and a shadow engine's speed is compared with the store's.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
-        let open = || mks_store::open_watched(&options, &adapters, &mut progress(lifecycle, stopped));
-        if compacts { priority::behind(open) } else { open() }
+        let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));
+        if compacts { priority::run_low(open) } else { open() }
     };
     let opened = spawn_blocking(open);
     let store = match opened.await.context("the thread that opens the store panicked")? {
@@ -93,15 +93,16 @@ pub(super) async fn open(
 }
 
 /// Returns a callback that reports the progress of a store copy. It cancels the copy when the node is stopped.
-fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl FnMut(Swapping) -> bool {
-    let mut said = Instant::now();
-    move |Swapping { from, to, checking, entries, about }| {
+fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl FnMut(SwapProgress) -> bool {
+    let mut logged = Instant::now();
+    move |SwapProgress { from, to, checking, entries, records_estimate }| {
         let doing = if checking { "verifying the copy of the store" } else { "copying the store" };
-        let text = format!("this node is {doing} from {from} to {to}: {entries} of about {about} entries so far");
+        let text =
+            format!("this node is {doing} from {from} to {to}: {entries} of about {records_estimate} entries so far");
         lifecycle.copying.store(Some(Arc::new(text)));
-        if said.elapsed() > OPENING_SAID {
-            said = Instant::now();
-            tracing::info!(%from, %to, entries, about, "{doing}");
+        if logged.elapsed() > PROGRESS_INTERVAL {
+            logged = Instant::now();
+            tracing::info!(%from, %to, entries, about = records_estimate, "{doing}");
         }
         !*stopped.borrow()
     }

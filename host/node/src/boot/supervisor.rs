@@ -8,12 +8,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WAITING_MAX: usize = 16;
 
 /// A change of the node's state.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum Notification {
     /// The store is open. systemd must not wait for other nodes, which it may start only after this one.
     Started,
     Reloading,
@@ -24,19 +24,19 @@ pub(super) enum News {
 
 /// Notifies systemd from a separate thread, because a send blocks if the socket is not read.
 #[derive(Clone, Debug)]
-pub(super) struct Supervisor(Option<SyncSender<News>>);
+pub(super) struct Supervisor(Option<SyncSender<Notification>>);
 
 impl Supervisor {
     pub(super) fn connect() -> io::Result<Self> {
         let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(Self(None)) };
         let (sender, queue) = sync_channel(WAITING_MAX);
         let thread = std::thread::Builder::new().name("mks-notify".into());
-        thread.spawn(move || queue.iter().for_each(|news| send(&socket, &news)))?;
+        thread.spawn(move || queue.iter().for_each(|notification| send(&socket, &notification)))?;
         Ok(Self(Some(sender)))
     }
 
-    pub(super) fn tell(&self, news: News) {
-        drop(self.0.as_ref().map(|queue| queue.try_send(news)));
+    pub(super) fn notify(&self, notification: Notification) {
+        drop(self.0.as_ref().map(|queue| queue.try_send(notification)));
     }
 
     /// Keeps the line that `systemctl status` shows up to date.
@@ -45,20 +45,20 @@ impl Supervisor {
         while self.0.is_some() {
             let status = status::not_ready(&handle).map_or_else(|| "serving".to_owned(), |warning| warning.text);
             if status != shown {
-                self.tell(News::Status(status.replace('\n', " ")));
+                self.notify(Notification::Status(status.replace('\n', " ")));
                 shown = status;
             }
-            tokio::time::sleep(LOOK_PERIOD).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn send(socket: &OsStr, news: &News) {
-    let line = match news {
-        News::Started | News::Reloaded => "READY=1\n".to_owned(),
-        News::Reloading => "RELOADING=1\n".to_owned(),
-        News::Stopping => "STOPPING=1\n".to_owned(),
-        News::Status(text) => format!("STATUS={text}\n"),
+fn send(socket: &OsStr, notification: &Notification) {
+    let line = match notification {
+        Notification::Started | Notification::Reloaded => "READY=1\n".to_owned(),
+        Notification::Reloading => "RELOADING=1\n".to_owned(),
+        Notification::Stopping => "STOPPING=1\n".to_owned(),
+        Notification::Status(text) => format!("STATUS={text}\n"),
     };
     if let Err(error) = address(socket).and_then(|to| UnixDatagram::unbound()?.send_to_addr(line.as_bytes(), &to)) {
         tracing::warn!(%error, "can't notify the service manager at NOTIFY_SOCKET; the node continues");
@@ -84,7 +84,7 @@ mod tests {
         let name = format!("@mks-test-{}", std::process::id());
         let manager = UnixDatagram::bind_addr(&address(name.as_ref()).unwrap()).unwrap();
         assert_eq!(manager.local_addr().unwrap().as_pathname(), None);
-        send(name.as_ref(), &News::Started);
+        send(name.as_ref(), &Notification::Started);
         let mut line = [0; 8];
         assert_eq!((manager.recv(&mut line).unwrap(), &line), (8, b"READY=1\n"));
     }

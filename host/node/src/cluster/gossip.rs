@@ -5,10 +5,10 @@
 
 use crate::format::keys::ClusterKeys;
 use bytes::Bytes;
+use crypto::{Decryptor, ENCRYPTED_BYTES_MAX, Encryptor};
 use mks_logic::model::id::{Incarnation, NodeId};
 use rand::TryRng;
 use rand::rngs::SysRng;
-use seal::{Opener, SEALED_BYTES_MAX, Sealer};
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, UdpSocket as StdUdpSocket};
@@ -16,11 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 
-pub(crate) use book::AddressBook;
-pub use seal::DropReason;
+pub(crate) use address_book::AddressBook;
+pub use crypto::DropReason;
 
-mod book;
-pub mod seal;
+mod address_book;
+pub mod crypto;
 
 /// Called for every dropped datagram, outgoing or incoming. It runs on the tasks that use the socket, so it must not
 /// block.
@@ -44,18 +44,18 @@ pub fn open(
     on_drop: OnDrop,
 ) -> io::Result<(GossipSender, GossipReceiver)> {
     socket.set_nonblocking(true)?;
-    let mut opening = [0; 16];
-    SysRng.try_fill_bytes(&mut opening).map_err(io::Error::other)?;
+    let mut nonce_prefix = [0; 16];
+    SysRng.try_fill_bytes(&mut nonce_prefix).map_err(io::Error::other)?;
     let sender = GossipSender {
         is_ipv6: socket.local_addr()?.is_ipv6(),
         socket: socket.try_clone()?,
-        sealer: Sealer::new(&key.own, me, cluster, opening),
+        encryptor: Encryptor::new(&key.own, me, cluster, nonce_prefix),
         on_drop: on_drop.clone(),
     };
     let receiver = GossipReceiver {
         socket: UdpSocket::from_std(socket)?,
-        opener: Opener::new(key, me, cluster),
-        buffer: Box::new([0; SEALED_BYTES_MAX + 1]),
+        decryptor: Decryptor::new(key, me, cluster),
+        buffer: Box::new([0; ENCRYPTED_BYTES_MAX + 1]),
         on_drop,
     };
     Ok((sender, receiver))
@@ -66,7 +66,7 @@ pub struct GossipSender {
     /// A std socket, because a tokio socket refuses to send until the reactor has seen it become writable.
     socket: StdUdpSocket,
     is_ipv6: bool,
-    sealer: Sealer,
+    encryptor: Encryptor,
     on_drop: OnDrop,
 }
 
@@ -80,10 +80,10 @@ impl GossipSender {
     /// Encrypts `data` and sends it without waiting, as delayed gossip is useless. A datagram that can't be sent is
     /// dropped and counted.
     pub fn try_send(&self, to: SocketAddr, incarnation: Incarnation, data: &[u8]) {
-        let mut datagram = [0; SEALED_BYTES_MAX];
+        let mut datagram = [0; ENCRYPTED_BYTES_MAX];
         let sent = self
-            .sealer
-            .seal(incarnation, data, &mut datagram)
+            .encryptor
+            .encrypt(incarnation, data, &mut datagram)
             .and_then(|len| self.socket.send_to(&datagram[..len], self.reachable(to)).map_err(|_| DropReason::NotSent));
         if let Err(reason) = sent {
             (self.on_drop)(reason);
@@ -106,9 +106,9 @@ impl GossipSender {
 /// The receiving half of the gossip socket.
 pub struct GossipReceiver {
     socket: UdpSocket,
-    opener: Opener,
+    decryptor: Decryptor,
     /// One byte longer than the largest datagram, so that an oversized datagram is detected.
-    buffer: Box<[u8; SEALED_BYTES_MAX + 1]>,
+    buffer: Box<[u8; ENCRYPTED_BYTES_MAX + 1]>,
     on_drop: OnDrop,
 }
 
@@ -135,8 +135,10 @@ impl GossipReceiver {
     pub async fn recv(&mut self) -> (NodeId, Incarnation, Bytes) {
         loop {
             match self.socket.recv_from(&mut self.buffer[..]).await {
-                Ok((len, _)) => match self.opener.open(&mut self.buffer[..len]) {
-                    Ok(opened) => return (opened.from, opened.incarnation, Bytes::copy_from_slice(opened.data)),
+                Ok((len, _)) => match self.decryptor.decrypt(&mut self.buffer[..len]) {
+                    Ok(decrypted) => {
+                        return (decrypted.from, decrypted.incarnation, Bytes::copy_from_slice(decrypted.data));
+                    }
                     Err(reason) => (self.on_drop)(reason),
                 },
                 Err(_) => {
@@ -157,7 +159,7 @@ mod tests {
 
     const KEY: [u8; 32] = [7; 32];
     /// Far longer than any of these tests takes. It only turns a hang into a failure.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     type Drops = Arc<Mutex<BTreeMap<DropReason, u64>>>;
 
@@ -176,7 +178,7 @@ mod tests {
         let (sender, _, _) = open(1);
         let (_, mut receiver, drops) = open(2);
         sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
-        let received = timeout(PATIENCE, receiver.recv()).await.unwrap();
+        let received = timeout(TIMEOUT, receiver.recv()).await.unwrap();
         assert_eq!(received, (NodeId(1), Incarnation(5), Bytes::from_static(b"hello")));
         assert!(drops.lock().unwrap().is_empty());
     }
@@ -187,14 +189,14 @@ mod tests {
         let (_, mut receiver, drops) = open(2);
         let address = receiver.local_addr().unwrap();
         let stranger = StdUdpSocket::bind("127.0.0.1:0").unwrap();
-        let mut right_header = [0; SEALED_BYTES_MAX];
-        let forger = Sealer::new(&[8; 32], NodeId(3), 1 << 100, [1; 16]);
-        let len = forger.seal(Incarnation(1), b"x", &mut right_header).unwrap();
+        let mut right_header = [0; ENCRYPTED_BYTES_MAX];
+        let forger = Encryptor::new(&[8; 32], NodeId(3), 1 << 100, [1; 16]);
+        let len = forger.encrypt(Incarnation(1), b"x", &mut right_header).unwrap();
         for bad in [&[][..], &[0; 10], &[0; 100], &[1; 65_507], &right_header[..len]] {
             stranger.send_to(bad, address).unwrap();
         }
         sender.try_send(address, Incarnation(5), b"hello");
-        let (from, _, _) = timeout(PATIENCE, receiver.recv()).await.unwrap();
+        let (from, _, _) = timeout(TIMEOUT, receiver.recv()).await.unwrap();
         assert_eq!(from, NodeId(1));
         let expected =
             [(DropReason::TooShort, 2), (DropReason::TooLong, 1), (DropReason::Version, 1), (DropReason::Forged, 1)];
@@ -213,7 +215,7 @@ mod tests {
                 stranger.send_to(&bytes, address).unwrap();
             }
             // Datagrams that overflow the socket's buffer are lost, so resend until one arrives.
-            let heard = async {
+            let delivered = async {
                 loop {
                     sender.try_send(address, Incarnation(5), b"hello");
                     if let Ok(received) = timeout(Duration::from_millis(50), receiver.recv()).await {
@@ -221,7 +223,7 @@ mod tests {
                     }
                 }
             };
-            assert_eq!(timeout(PATIENCE, heard).await.unwrap().0, NodeId(1));
+            assert_eq!(timeout(TIMEOUT, delivered).await.unwrap().0, NodeId(1));
         }
         assert!(drops.lock().unwrap().values().sum::<u64>() > 0);
     }
@@ -231,7 +233,7 @@ mod tests {
         let (sender, receiver, drops) = open(1);
         let address = receiver.local_addr().unwrap();
         sender.try_send(address, Incarnation(0), b"too early");
-        sender.try_send(address, Incarnation(5), &[0; SEALED_BYTES_MAX]);
+        sender.try_send(address, Incarnation(5), &[0; ENCRYPTED_BYTES_MAX]);
         sender.try_send(([127, 0, 0, 1], 0).into(), Incarnation(5), b"port 0 is nowhere");
         let expected = [(DropReason::TooLong, 1), (DropReason::NoIncarnation, 1), (DropReason::NotSent, 1)];
         assert_eq!(*drops.lock().unwrap(), BTreeMap::from(expected));
@@ -249,6 +251,6 @@ mod tests {
         let (sender, _) = super::open(socket, &KEY.into(), NodeId(1), 1 << 100, on_drop).unwrap();
         let (_, mut receiver, _) = open(2);
         sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
-        assert_eq!(timeout(PATIENCE, receiver.recv()).await.unwrap().0, NodeId(1));
+        assert_eq!(timeout(TIMEOUT, receiver.recv()).await.unwrap().0, NodeId(1));
     }
 }

@@ -43,12 +43,12 @@ impl Query {
         Self::new(cluster, &[b"watch", &first.keyspace.0.to_be_bytes(), &first.start, &last.end])
     }
 
-    fn seal(mut self, position: &[u8]) -> Bytes {
+    fn encode(mut self, position: &[u8]) -> Bytes {
         [&[FORMAT], &self.0.update(position).finalize().as_bytes()[..CHECK], position].concat().into()
     }
 
-    fn open(self, token: &[u8]) -> Result<&[u8], BadToken> {
-        token.get(1 + CHECK..).filter(|position| self.seal(position) == token).ok_or(BadToken)
+    fn decode(self, token: &[u8]) -> Result<&[u8], BadToken> {
+        token.get(1 + CHECK..).filter(|position| self.encode(position) == token).ok_or(BadToken)
     }
 }
 
@@ -60,24 +60,25 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
 
 /// Encodes the token that continues a range or scan at `boundary`. `span` may be any part of the query.
 #[must_use]
-pub fn seal(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
-    Query::of_list(cluster, span, scans).seal(&boundary[scope(span, scans).len().min(boundary.len())..])
+pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
+    Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
 /// Decodes the boundary at which a range or scan continues.
 ///
 /// # Errors
 /// If the token is damaged or belongs to another query.
-pub fn open(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Result<Bytes, BadToken> {
-    let position = Query::of_list(cluster, span, scans).open(token)?;
+pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Result<Bytes, BadToken> {
+    let position = Query::of_list(cluster, span, scans).decode(token)?;
     Ok([scope(span, scans), position].concat().into())
 }
 
 /// Encodes the cursors of a watch as a token. `polls` must not be empty.
 #[must_use]
-pub fn seal_watch(cluster: u128, polls: &[Poll]) -> Bytes {
+pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
-    Query::of_watch(cluster, polls).seal(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
+    Query::of_watch(cluster, polls)
+        .encode(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
 /// Restores the cursors of a watch's polls from a token.
@@ -85,7 +86,7 @@ pub fn seal_watch(cluster: u128, polls: &[Poll]) -> Bytes {
 /// # Errors
 /// If the token is damaged or belongs to another watch.
 pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
-    let position = Query::of_watch(cluster, polls).open(token)?;
+    let position = Query::of_watch(cluster, polls).decode(token)?;
     // Check the length prefix first, so that a forged token can't make the node decode millions of cursors.
     if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {
         return Err(BadToken);
@@ -113,10 +114,10 @@ mod tests {
         let poll =
             |from| [Poll { span: span("notes", from), show: Show::Values, cursor: Cursor::new(true), waits: false }];
         let source = Some(Source { node: NodeId(2), incarnation: Incarnation(3), position: 4 });
-        let pass = Some(Pass { from: b"k".to_vec(), upto: Some(5), then: Since::Sealed(Epoch(6)) });
+        let pass = Some(Pass { from: b"k".to_vec(), upto: Some(5), then: Since::Watermark(Epoch(6)) });
         let (mut polls, mut resumed) = (poll(""), poll(""));
         polls[0].cursor = Cursor { since: Since::Ever, source, pass };
-        let token = seal_watch(7, &polls);
+        let token = encode_watch(7, &polls);
         assert_eq!(token[1 + CHECK..], [1, 1, 1, 2, 3, 4, 1, 1, b'k', 1, 5, 2, 6]);
         assert_eq!(mks_proto::context_text::to_text(&token), "AcFA2Y2JzCGfAQEBAgMEAQFrAQUCBg");
         assert_eq!((resume_watch(7, &mut resumed, &token), resumed), (Ok(()), polls));
@@ -128,18 +129,18 @@ mod tests {
     fn a_token_yields_its_boundary_with_any_span_of_its_query() {
         let (first, later) = (span("notes", ""), span("notes", "2026"));
         let boundary = first.after(&[&first.start[..], b"2026-05"].concat());
-        let token = seal(7, (&later, false), &boundary);
-        assert_eq!(open(7, (&first, false), &token), Ok(boundary.clone()));
+        let token = encode(7, (&later, false), &boundary);
+        assert_eq!(decode(7, (&first, false), &token), Ok(boundary.clone()));
         assert!(token.len() < 24, "{}", token.len());
         let all = Span::of_partition(KeyspaceId(3), PartitionId(9));
-        let token = seal(7, (&all, true), &boundary);
-        assert_eq!(open(7, (&Span::of_partition(KeyspaceId(3), PartitionId(1)), true), &token), Ok(boundary));
+        let token = encode(7, (&all, true), &boundary);
+        assert_eq!(decode(7, (&Span::of_partition(KeyspaceId(3), PartitionId(1)), true), &token), Ok(boundary));
     }
 
     #[test]
     fn a_damaged_token_or_one_of_another_query_is_rejected() {
         let notes = span("notes", "");
-        let token = seal(7, (&notes, false), &notes.after(&notes.start));
+        let token = encode(7, (&notes, false), &notes.after(&notes.start));
         let reverse = Span { reverse: true, ..notes.clone() };
         let other_keyspace = Span { keyspace: KeyspaceId(4), ..notes.clone() };
         for (cluster, span, scans) in [
@@ -149,13 +150,13 @@ mod tests {
             (7, &other_keyspace, false),
             (7, &notes, true),
         ] {
-            assert_eq!(open(cluster, (span, scans), &token), Err(BadToken));
+            assert_eq!(decode(cluster, (span, scans), &token), Err(BadToken));
         }
         for at in 0..token.len() {
             let mut changed = token.to_vec();
             changed[at] ^= 1;
-            assert_eq!(open(7, (&notes, false), &changed), Err(BadToken));
-            assert_eq!(open(7, (&notes, false), &token[..at]), Err(BadToken));
+            assert_eq!(decode(7, (&notes, false), &changed), Err(BadToken));
+            assert_eq!(decode(7, (&notes, false), &token[..at]), Err(BadToken));
         }
     }
 }

@@ -73,7 +73,7 @@ impl Tokens {
 
     /// Encodes and signs the context of `key` as a token.
     #[must_use]
-    pub fn seal(&self, cluster: u128, key: &Key, context: &Context) -> Bytes {
+    pub fn sign(&self, cluster: u128, key: &Key, context: &Context) -> Bytes {
         let mut token = vec![FORMAT];
         context.encode(&mut token);
         let tag = Self::tag(&self.keys.own, cluster, key, &token);
@@ -85,25 +85,25 @@ impl Tokens {
     ///
     /// # Errors
     /// [`BadToken`] if this cluster did not issue the token for `key`. No input causes a panic.
-    pub fn open(&self, cluster: u128, key: &Key, token: &Bytes) -> Result<Context, BadToken> {
+    pub fn verify(&self, cluster: u128, key: &Key, token: &Bytes) -> Result<Context, BadToken> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(BadToken::TooLong(token.len()));
         }
         if token.first() != Some(&FORMAT) || token.len() < 1 + TAG {
             return Err(BadToken::Format);
         }
-        let sealed = token.slice(..token.len() - TAG);
-        let tag: [u8; TAG] = token[sealed.len()..].try_into().map_err(|_| BadToken::Format)?;
+        let signed = token.slice(..token.len() - TAG);
+        let tag: [u8; TAG] = token[signed.len()..].try_into().map_err(|_| BadToken::Format)?;
         // `blake3::Hash` compares in constant time, so the timing does not reveal how much of a guessed tag is right.
-        if self.keys.accepted().all(|secret| Self::tag(secret, cluster, key, &sealed) != tag) {
+        if self.keys.accepted().all(|secret| Self::tag(secret, cluster, key, &signed) != tag) {
             return Err(BadToken::Forged);
         }
-        Context::from_bytes(sealed.slice(1..)).map_err(|_| BadToken::Format)
+        Context::from_bytes(signed.slice(1..)).map_err(|_| BadToken::Format)
     }
 
     /// Encodes and signs a session as a token of at most 201 bytes.
     #[must_use]
-    pub fn seal_session(&self, cluster: u128, session: &Session) -> Bytes {
+    pub fn sign_session(&self, cluster: u128, session: &Session) -> Bytes {
         Self::session_token(&self.session_keys.own, cluster, session)
     }
 
@@ -116,7 +116,7 @@ impl Tokens {
     /// Verifies a token and returns its session, or `None` if this cluster did not issue it. A token with only the
     /// format byte starts a new session.
     #[must_use]
-    pub fn open_session(&self, cluster: u128, token: &[u8]) -> Option<Session> {
+    pub fn verify_session(&self, cluster: u128, token: &[u8]) -> Option<Session> {
         if token == [FORMAT] {
             return Some(Session::default());
         }
@@ -127,22 +127,22 @@ impl Tokens {
             .then_some(session)
     }
 
-    fn tag(secret: &[u8; 32], cluster: u128, key: &Key, sealed: &[u8]) -> blake3::Hash {
+    fn tag(secret: &[u8; 32], cluster: u128, key: &Key, signed: &[u8]) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new_keyed(secret);
         hasher.update(&cluster.to_be_bytes()).update(&key.keyspace.0.to_be_bytes());
         for part in [&key.partition_key, &key.sort_key] {
             hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
         }
-        hasher.update(sealed).finalize()
+        hasher.update(signed).finalize()
     }
 }
 
 /// Creates the tokens in the reply to one request. It holds no state if the reply needs no tokens.
 #[derive(Debug, Default)]
-pub struct Seals(Option<Box<Sealing>>);
+pub struct TokenSigner(Option<Box<SignerState>>);
 
 #[derive(Debug)]
-struct Sealing {
+struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
@@ -151,7 +151,7 @@ struct Sealing {
     session: Option<Box<Session>>,
 }
 
-impl Seals {
+impl TokenSigner {
     /// Creates the signer for the reply to `request`.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
@@ -160,26 +160,26 @@ impl Seals {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
             keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())
         };
-        let sealing = |keys, list| {
+        let signer = |keys, list| {
             let (tokens, session) = (Arc::clone(tokens), request.session.clone());
-            Self(Some(Box::new(Sealing { tokens, cluster: state.cluster, keys, list, session })))
+            Self(Some(Box::new(SignerState { tokens, cluster: state.cluster, keys, list, session })))
         };
         match request.operation.target() {
-            Target::Key(key, _) if has_token(key) => sealing(vec![key.clone()], None),
+            Target::Key(key, _) if has_token(key) => signer(vec![key.clone()], None),
             Target::Items(items) if items.iter().any(|item| has_token(&item.key)) => {
-                sealing(items.iter().map(|item| item.key.clone()).collect(), None)
+                signer(items.iter().map(|item| item.key.clone()).collect(), None)
             }
             Target::Key(..) | Target::Items(_) => Self::default(),
             Target::Span(span) => {
-                sealing(Vec::new(), Some((span.clone(), request.operation.kind() == OperationKind::Scan)))
+                signer(Vec::new(), Some((span.clone(), request.operation.kind() == OperationKind::Scan)))
             }
         }
     }
 
     /// The updated session token after `reply`. Empty if the request had no session.
     #[must_use]
-    pub fn seal_session(&self, reply: &Reply) -> Bytes {
-        let Some(Sealing { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {
+    pub fn sign_session(&self, reply: &Reply) -> Bytes {
+        let Some(SignerState { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {
             return Bytes::new();
         };
         let replies = if let Ok(Answer::Batch { replies }) = reply { replies } else { std::slice::from_ref(reply) };
@@ -191,34 +191,34 @@ impl Seals {
                 _ => {}
             }
         }
-        tokens.seal_session(*cluster, &session)
+        tokens.sign_session(*cluster, &session)
     }
 
     /// The context token for one key of a page. Empty if there is no context.
     #[must_use]
-    pub fn seal_item(&self, key: &Key, context: Option<&Context>) -> Bytes {
-        let sealing = self.0.as_deref().zip(context);
-        sealing.map(|(sealing, context)| sealing.tokens.seal(sealing.cluster, key, context)).unwrap_or_default()
+    pub fn sign_item(&self, key: &Key, context: Option<&Context>) -> Bytes {
+        let signer = self.0.as_deref().zip(context);
+        signer.map(|(signer, context)| signer.tokens.sign(signer.cluster, key, context)).unwrap_or_default()
     }
 
     /// The token for the next page, which begins at the boundary `rest`. Empty if there is no next page.
     #[must_use]
-    pub fn seal_next(&self, rest: Option<&Bytes>) -> Bytes {
-        let list = self.0.as_deref().and_then(|sealing| Some((sealing.cluster, sealing.list.as_ref()?)));
-        let seal = |((cluster, (span, scans)), rest): ((u128, &(Span, bool)), &Bytes)| {
-            cursor::seal(cluster, (span, *scans), rest)
+    pub fn next_page_token(&self, rest: Option<&Bytes>) -> Bytes {
+        let list = self.0.as_deref().and_then(|signer| Some((signer.cluster, signer.list.as_ref()?)));
+        let encode = |((cluster, (span, scans)), rest): ((u128, &(Span, bool)), &Bytes)| {
+            cursor::encode(cluster, (span, *scans), rest)
         };
-        list.zip(rest).map(seal).unwrap_or_default()
+        list.zip(rest).map(encode).unwrap_or_default()
     }
 
     /// The context token for the batch item at index `part`, which is 0 for a single key. Empty if there is no context.
     #[must_use]
-    pub fn seal(&self, part: usize, context: Option<&Context>) -> Bytes {
-        let of = |sealing: &Sealing, context: &Context| {
-            let Sealing { tokens, cluster, keys, .. } = sealing;
-            keys.get(part).map(|key| tokens.seal(*cluster, key, context))
+    pub fn sign(&self, part: usize, context: Option<&Context>) -> Bytes {
+        let of = |signer: &SignerState, context: &Context| {
+            let SignerState { tokens, cluster, keys, .. } = signer;
+            keys.get(part).map(|key| tokens.sign(*cluster, key, context))
         };
-        self.0.as_deref().zip(context).and_then(|(sealing, context)| of(sealing, context)).unwrap_or_default()
+        self.0.as_deref().zip(context).and_then(|(signer, context)| of(signer, context)).unwrap_or_default()
     }
 }
 
@@ -244,61 +244,61 @@ mod tests {
         let mut write = |number: u64| {
             let key = Key { keyspace: KeyspaceId(1), partition_key: number.to_string().into(), sort_key: "s".into() };
             session.wrote(&key, mks_logic::model::time::Hlc::from_ms(1_790_000_000_000 + number));
-            tokens.seal_session(7, &session)
+            tokens.sign_session(7, &session)
         };
         assert_eq!(mks_proto::context_text::to_text(&write(0)), "AQAAAAAAAABsUMSgaZkSbGkhPxGV");
         let all: Vec<Bytes> = (1..100).map(write).collect();
         let token = all.last().unwrap();
-        assert_eq!((token.len(), tokens.open_session(7, token)), (201, Some(session)));
-        assert_eq!(tokens.open_session(8, token), None);
+        assert_eq!((token.len(), tokens.verify_session(7, token)), (201, Some(session)));
+        assert_eq!(tokens.verify_session(8, token), None);
         for at in 2..token.len() {
             let mut changed = token.to_vec();
             changed[at] ^= 1;
-            assert_eq!((tokens.open_session(7, &changed), tokens.open_session(7, &token[..at])), (None, None));
+            assert_eq!((tokens.verify_session(7, &changed), tokens.verify_session(7, &token[..at])), (None, None));
         }
     }
 
     #[test]
     fn a_token_is_short_and_yields_its_context_on_every_node() {
-        let token = Tokens::new(&[1; 32].into()).seal(CLUSTER, &key(), &context());
-        assert_eq!(Tokens::new(&[1; 32].into()).open(CLUSTER, &key(), &token), Ok(context()));
+        let token = Tokens::new(&[1; 32].into()).sign(CLUSTER, &key(), &context());
+        assert_eq!(Tokens::new(&[1; 32].into()).verify(CLUSTER, &key(), &token), Ok(context()));
         assert!(token.len() < 50, "{}", token.len());
     }
 
     #[test]
     fn a_key_without_any_write_has_a_token_too() {
         let tokens = Tokens::new(&[1; 32].into());
-        let token = tokens.seal(CLUSTER, &key(), &Context::default());
-        assert_eq!(tokens.open(CLUSTER, &key(), &token), Ok(Context::default()));
+        let token = tokens.sign(CLUSTER, &key(), &Context::default());
+        assert_eq!(tokens.verify(CLUSTER, &key(), &token), Ok(Context::default()));
     }
 
     #[test]
     fn a_token_is_valid_only_for_its_key_and_cluster() {
         let tokens = Tokens::new(&[1; 32].into());
-        let token = tokens.seal(CLUSTER, &key(), &context());
+        let token = tokens.sign(CLUSTER, &key(), &context());
         let keys = [
             Key { keyspace: KeyspaceId(4), ..key() },
             Key { partition_key: "carta".into(), sort_key: Bytes::new(), ..key() },
             Key { partition_key: "car".into(), sort_key: "ta".into(), ..key() },
         ];
         for other in keys {
-            assert_eq!(tokens.open(CLUSTER, &other, &token), Err(BadToken::Forged), "{other:?}");
+            assert_eq!(tokens.verify(CLUSTER, &other, &token), Err(BadToken::Forged), "{other:?}");
         }
-        assert_eq!(tokens.open(CLUSTER + 1, &key(), &token), Err(BadToken::Forged));
-        assert_eq!(Tokens::new(&[2; 32].into()).open(CLUSTER, &key(), &token), Err(BadToken::Forged));
+        assert_eq!(tokens.verify(CLUSTER + 1, &key(), &token), Err(BadToken::Forged));
+        assert_eq!(Tokens::new(&[2; 32].into()).verify(CLUSTER, &key(), &token), Err(BadToken::Forged));
     }
 
     #[test]
     fn a_modified_truncated_or_oversized_token_is_rejected() {
         let tokens = Tokens::new(&[1; 32].into());
-        let token = tokens.seal(CLUSTER, &key(), &context());
+        let token = tokens.sign(CLUSTER, &key(), &context());
         for at in 0..token.len() {
             let mut changed = token.to_vec();
             changed[at] ^= 1 << (at % 8);
-            assert!(tokens.open(CLUSTER, &key(), &changed.into()).is_err(), "{at}");
-            assert!(tokens.open(CLUSTER, &key(), &token.slice(..at)).is_err(), "{at}");
+            assert!(tokens.verify(CLUSTER, &key(), &changed.into()).is_err(), "{at}");
+            assert!(tokens.verify(CLUSTER, &key(), &token.slice(..at)).is_err(), "{at}");
         }
         let long = Bytes::from(vec![FORMAT; TOKEN_BYTES_MAX + 1]);
-        assert_eq!(tokens.open(CLUSTER, &key(), &long), Err(BadToken::TooLong(long.len())));
+        assert_eq!(tokens.verify(CLUSTER, &key(), &long), Err(BadToken::TooLong(long.len())));
     }
 }

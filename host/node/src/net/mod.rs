@@ -4,20 +4,20 @@
 mod pieces;
 mod files;
 mod authority;
-mod intake;
+mod budget;
 mod unread;
 mod outgoing;
 mod oversize;
 mod serve;
 
+pub use budget::BufferBudget;
+pub(crate) use budget::Share;
 pub(crate) use files::files_max;
-pub use intake::Intake;
-pub(crate) use intake::Share;
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
 pub use serve::{CallLimits, serve_routes};
 pub(crate) use unread::Pool;
-pub use unread::{Held, Unread};
+pub use unread::{Reservation, Unread};
 
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};
@@ -47,7 +47,7 @@ const SPARE_TIME: Duration = Duration::from_secs(1);
 
 /// Whether a connection is within the limit of its port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Seat {
+pub enum Admission {
     /// Within the limit: the connection may make any request.
     Regular,
     /// Beyond the limit: the connection may only make health checks.
@@ -91,7 +91,7 @@ pub async fn accept<F, Fut>(
     stopping: Stopping,
     serve: F,
 ) where
-    F: Fn(TcpStream, Seat) -> Fut,
+    F: Fn(TcpStream, Admission) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections_max = files::connections_max();
@@ -121,11 +121,11 @@ pub async fn accept<F, Fut>(
             metrics.connection_refused(surface);
             while spare.try_join_next().is_some() {}
             if surface == Surface::Http && spare.len() < SPARE_MAX {
-                spare.spawn(timeout(SPARE_TIME, serve(stream, Seat::Spare)));
+                spare.spawn(timeout(SPARE_TIME, serve(stream, Admission::Spare)));
             }
             continue;
         }
-        let (open, connection) = (metrics.connection(surface), serve(stream, Seat::Regular));
+        let (open, connection) = (metrics.connection(surface), serve(stream, Admission::Regular));
         connections.spawn(async move {
             let _open = open;
             connection.await;

@@ -4,7 +4,7 @@
 //! its last byte is written. The libraries get it in chunks, so that a slow client can be distinguished from a stalled
 //! one.
 
-use super::unread::{Held, Pool, Unread, Unwritten};
+use super::unread::{Pool, Reservation, Unread, Unwritten};
 use bytes::Bytes;
 use hyper::Response;
 use hyper::body::{Body, Frame, SizeHint};
@@ -52,7 +52,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
             if !std::mem::replace(has_begun, true) && data.len() <= FREE_BYTES {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
-            let held = Held::new(Arc::clone(unread), *pool, data.len());
+            let held = Reservation::new(Arc::clone(unread), *pool, data.len());
             *rest = Bytes::from_owner(Tracked { data, _until_dropped: held });
         }
         let data = if rest.len() > CHUNK_BYTES { rest.split_to(CHUNK_BYTES) } else { std::mem::take(rest) };

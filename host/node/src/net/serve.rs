@@ -1,7 +1,7 @@
 //! The HTTP/2 server for gRPC, with the limits and timeouts that a port open to untrusted clients needs.
 
 use super::authority::Authorities;
-use super::intake::{Intake, Metered};
+use super::budget::{BufferBudget, Metered};
 use super::outgoing::Outgoing;
 use super::oversize::{Bounded, Refused};
 use super::unread::Unread;
@@ -100,26 +100,34 @@ pub async fn serve_routes(
     routes: Routes,
     limits: CallLimits,
     surface: Surface,
-    (metrics, intake, security): (Arc<Metrics>, Arc<Intake>, Arc<Security>),
+    (metrics, budget, security): (Arc<Metrics>, Arc<BufferBudget>, Arc<Security>),
     stopping: Stopping,
 ) {
     let (shared, stop) = (metrics.clone(), stopping.clone());
-    let patience = Patience::of(surface);
-    let door =
-        Door { routes: routes.prepare(), limits, patience, surface, metrics: shared, intake, security, stopping: stop };
-    net::accept(listener, surface, metrics, stopping, move |stream, _| door.clone().connection(stream)).await;
+    let timeouts = Timeouts::of(surface);
+    let server = Server {
+        routes: routes.prepare(),
+        limits,
+        timeouts,
+        surface,
+        metrics: shared,
+        budget,
+        security,
+        stopping: stop,
+    };
+    net::accept(listener, surface, metrics, stopping, move |stream, _| server.clone().connection(stream)).await;
 }
 
 /// How long a port waits for a connected client or peer.
 #[derive(Clone, Copy)]
-struct Patience {
+struct Timeouts {
     /// The timeout for the first call. Without it, idle connections could use up the connection limit.
     call: Duration,
     /// The timeout for the rest of a partly received message. `None` means no limit.
     message: Option<Duration>,
 }
 
-impl Patience {
+impl Timeouts {
     const fn of(surface: Surface) -> Self {
         match surface {
             Surface::Peer => Self { call: PEER_CALL_TIMEOUT, message: None },
@@ -130,18 +138,18 @@ impl Patience {
 
 /// The state that all connections of one port share.
 #[derive(Clone)]
-struct Door {
+struct Server {
     routes: Routes,
     limits: CallLimits,
-    patience: Patience,
+    timeouts: Timeouts,
     surface: Surface,
     metrics: Arc<Metrics>,
-    intake: Arc<Intake>,
+    budget: Arc<BufferBudget>,
     security: Arc<Security>,
     stopping: Stopping,
 }
 
-impl Door {
+impl Server {
     async fn connection(self, socket: TcpStream) {
         let port = if self.surface == Surface::Peer { Port::Peer } else { Port::Client };
         let Some((mut stream, connection)) = net::secure(&self.security, port, socket, self.stopping.clone()).await
@@ -159,12 +167,13 @@ impl Door {
             }
         }
         let (surface, metrics, stopping) = (self.surface, self.metrics.clone(), self.stopping.clone());
-        let unread = Unread::new(Arc::clone(&self.intake));
-        let visit = Arc::new(Visit { door: self, connection, unread, used: AtomicBool::new(false) });
-        let served = Arc::clone(&visit);
+        let unread = Unread::new(Arc::clone(&self.budget));
+        let served_connection =
+            Arc::new(ServedConnection { server: self, connection, unread, used: AtomicBool::new(false) });
+        let served = Arc::clone(&served_connection);
         let service = service_fn(move |request| {
-            let visit = Arc::clone(&served);
-            async move { Ok::<_, Infallible>(visit.call(request).await) }
+            let served_connection = Arc::clone(&served);
+            async move { Ok::<_, Infallible>(served_connection.call(request).await) }
         });
         let mut authorities = Authorities::new(PREFACE.len());
         let io = TokioIo::new(Rewound::new(head, stream, move |bytes: &mut [u8]| authorities.pass(bytes)));
@@ -176,21 +185,21 @@ impl Door {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
-            () = visit.unread.stalled() => return net::closed_stalled(surface, &visit.connection),
-            () = visit.idle() => {
+            () = served_connection.unread.stalled() => return net::closed_stalled(surface, &served_connection.connection),
+            () = served_connection.idle() => {
                 connection.as_mut().graceful_shutdown();
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
                 match left {
                     Ok(ended) => ended,
                     // A call arrived just before the shutdown, so finish serving it.
-                    Err(_) if visit.is_used() => connection.await,
+                    Err(_) if served_connection.is_used() => connection.await,
                     // The client ignored the graceful shutdown.
                     Err(_) => return,
                 }
             }
         };
         if let Err(error) = ended
-            && is_nonsense(&error)
+            && is_protocol_error(&error)
         {
             metrics.malformed(surface);
             tracing::debug!(surface = surface.word(), %error, "closed a connection that did not speak HTTP/2");
@@ -210,7 +219,7 @@ impl Door {
         }
         let request = request.map(|body| {
             let body = Bounded::new(body, self.limits.message_bytes_max, refused);
-            Metered::new(body, Arc::clone(&self.intake), self.patience.message)
+            Metered::new(body, Arc::clone(&self.budget), self.timeouts.message)
         });
         let answer = TowerToHyperService::new(self.routes.clone()).call(request);
         let Ok(answer) = tokio::time::timeout(self.limits.answer_timeout, answer).await else {
@@ -226,15 +235,15 @@ impl Door {
 }
 
 /// The state of one connection.
-struct Visit {
-    door: Door,
+struct ServedConnection {
+    server: Server,
     connection: Arc<Connection>,
     unread: Arc<Unread>,
     /// Whether a call was accepted on this connection.
     used: AtomicBool,
 }
 
-impl Visit {
+impl ServedConnection {
     async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
         request.extensions_mut().insert(Arc::clone(&self.unread));
         let response = self.authorized(request).await;
@@ -258,7 +267,7 @@ impl Visit {
             record = caller.change_record();
             request.extensions_mut().insert(caller);
         }
-        let response = self.door.call(request).await;
+        let response = self.server.call(request).await;
         if let Some(record) = &mut record {
             record.outcome = outcome_of(&response);
         }
@@ -274,7 +283,7 @@ impl Visit {
     /// Completes when the timeout for the first call expires and the connection is unused.
     async fn idle(self: &Arc<Self>) {
         loop {
-            tokio::time::sleep(self.door.patience.call).await;
+            tokio::time::sleep(self.server.timeouts.call).await;
             if !self.is_used() {
                 return;
             }
@@ -325,7 +334,7 @@ fn is_accepted(response: &Response<Body>) -> bool {
 }
 
 /// Whether the error was caused by invalid HTTP/2, and not by a broken connection.
-fn is_nonsense(error: &hyper::Error) -> bool {
+fn is_protocol_error(error: &hyper::Error) -> bool {
     let io = std::error::Error::source(error).and_then(|source| source.downcast_ref::<std::io::Error>());
     !error.is_timeout() && !error.is_canceled() && !error.is_closed() && io.is_none()
 }
@@ -352,7 +361,7 @@ mod tests {
 
     /// Serves one connection, whose client makes one call if `calls` is set. Returns when the node has closed the
     /// connection.
-    async fn visit(routes: Routes, calls: bool) {
+    async fn serve_one(routes: Routes, calls: bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let client = async move {
@@ -373,17 +382,17 @@ mod tests {
         };
         let client = tokio::spawn(client);
         let (_stop, stopping) = watch::channel(false);
-        let door = Door {
+        let server = Server {
             routes,
             limits: CallLimits::new(&Limits::default()),
-            patience: Patience { call: Duration::from_millis(500), message: None },
+            timeouts: Timeouts { call: Duration::from_millis(500), message: None },
             surface: Surface::Peer,
             metrics: Metrics::new(),
-            intake: Intake::new(usize::MAX),
+            budget: BufferBudget::new(usize::MAX),
             security: Security::of_test(1),
             stopping: Stopping::new(stopping),
         };
-        door.connection(listener.accept().await.unwrap().0).await;
+        server.connection(listener.accept().await.unwrap().0).await;
         client.await.unwrap();
     }
 
@@ -397,10 +406,10 @@ mod tests {
         let strangers = Routes::new(InterceptedService::new(health.clone(), without_key));
         let soon = Duration::from_secs(20);
         let (silent, refused, elsewhere, served) = tokio::join!(
-            timeout(soon, visit(Routes::new(health.clone()), false)),
-            timeout(soon, visit(strangers, true)),
-            timeout(soon, visit(Routes::default(), true)),
-            timeout(Duration::from_secs(2), visit(Routes::new(health), true)),
+            timeout(soon, serve_one(Routes::new(health.clone()), false)),
+            timeout(soon, serve_one(strangers, true)),
+            timeout(soon, serve_one(Routes::default(), true)),
+            timeout(Duration::from_secs(2), serve_one(Routes::new(health), true)),
         );
         assert!(silent.is_ok(), "the client made no call");
         assert!(refused.is_ok(), "the caller had no key");

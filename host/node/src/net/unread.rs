@@ -4,7 +4,7 @@
 //! - Streams have their own pool, so they never take memory from responses. They wait for memory before each page.
 //! - While a pool is more than half full, stalled connections are closed.
 
-use super::intake::{Intake, SMALL_BYTES};
+use super::budget::{BufferBudget, SMALL_BYTES};
 use crate::format::fault::{Fault, Reason};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -37,7 +37,7 @@ pub(crate) enum Pool {
 /// Tracks the response bytes that the client of one connection has not read.
 #[derive(Debug)]
 pub struct Unread {
-    intake: Arc<Intake>,
+    budget: Arc<BufferBudget>,
     /// The unread bytes per [`Pool`].
     bytes: [AtomicUsize; 2],
     /// The chunks that the HTTP library has taken but not written, in order, each with the time when it was taken.
@@ -49,16 +49,16 @@ pub struct Unread {
 
 impl Unread {
     /// Creates the tracker for a new connection.
-    pub(crate) fn new(intake: Arc<Intake>) -> Arc<Self> {
-        let connection = 1 + intake.connections.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn new(budget: Arc<BufferBudget>) -> Arc<Self> {
+        let connection = 1 + budget.connections.fetch_add(1, Ordering::Relaxed);
         let (bytes, unwritten, sending) = Default::default();
-        Arc::new(Self { intake, bytes, unwritten, sending, connection })
+        Arc::new(Self { budget, bytes, unwritten, sending, connection })
     }
 
     /// The unread bytes in `pool`: of this connection, and of all connections.
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
-        (load(&self.bytes), load(&self.intake.unread))
+        (load(&self.bytes), load(&self.budget.unread))
     }
 
     /// An id for this connection that is unique in the cluster. `node` is this node.
@@ -68,8 +68,8 @@ impl Unread {
 
     /// The bytes of further responses that this connection may request. The amount shrinks as unread responses
     /// accumulate.
-    pub(crate) fn room(&self) -> usize {
-        let (bytes_max, (own, all)) = (self.intake.bytes_max, self.used(Pool::Answers));
+    pub(crate) fn available(&self) -> usize {
+        let (bytes_max, (own, all)) = (self.budget.bytes_max, self.used(Pool::Answers));
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
     }
 
@@ -78,32 +78,32 @@ impl Unread {
     /// # Errors
     /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. The reply to a write is
     /// never rejected, because the write has taken effect.
-    pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Held, Fault> {
+    pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Reservation, Fault> {
         let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
-        let held = Held::new(self, Pool::Answers, bytes);
+        let held = Reservation::new(self, Pool::Answers, bytes);
         if bytes > 0 { held.check().map(|()| held) } else { Ok(held) }
     }
 
-    fn try_reserve(self: &Arc<Self>, limit: usize) -> Option<Held> {
-        let bytes = PAGE_BYTES.min(self.intake.bytes_max / PARTS);
-        (self.used(Pool::Streams).1 + bytes <= limit).then(|| Held::new(Arc::clone(self), Pool::Streams, bytes))
+    fn try_reserve(self: &Arc<Self>, limit: usize) -> Option<Reservation> {
+        let bytes = PAGE_BYTES.min(self.budget.bytes_max / PARTS);
+        (self.used(Pool::Streams).1 + bytes <= limit).then(|| Reservation::new(Arc::clone(self), Pool::Streams, bytes))
     }
 
     /// Waits for memory for the next page of a stream. The future must be polled or dropped, because other streams
     /// queue behind it.
-    pub(crate) async fn reserve_page(self: &Arc<Self>) -> Held {
-        let _turn = self.intake.turns.lock().await;
+    pub(crate) async fn reserve_page(self: &Arc<Self>) -> Reservation {
+        let _first_in_line = self.budget.waiters.lock().await;
         loop {
-            if let Some(held) = self.try_reserve(self.intake.bytes_max) {
+            if let Some(held) = self.try_reserve(self.budget.bytes_max) {
                 return held;
             }
-            self.intake.freed.notified().await;
+            self.budget.freed.notified().await;
         }
     }
 
     /// Reserves memory for a page that a stream reads ahead, if the pool stays at most half full.
-    pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Held> {
-        self.try_reserve(self.intake.bytes_max / 2)
+    pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Reservation> {
+        self.try_reserve(self.budget.bytes_max / 2)
     }
 
     fn unwritten(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
@@ -123,7 +123,7 @@ impl Unread {
     /// Completes when the connection must be closed, because it has stalled and holds memory that other clients need.
     pub(crate) async fn stalled(&self) {
         let oldest = || self.unwritten().first_key_value().map(|(_, since)| *since);
-        let is_needed = |pool| matches!(self.used(pool), (1.., all) if all > self.intake.bytes_max / 2);
+        let is_needed = |pool| matches!(self.used(pool), (1.., all) if all > self.budget.bytes_max / 2);
         loop {
             self.sending.notified().await;
             sleep(STALL_CHECK_PERIOD).await;
@@ -152,13 +152,13 @@ impl Drop for Unwritten {
 
 /// Memory reserved for a response or a page. Dropping the reservation releases it.
 #[derive(Debug)]
-pub struct Held {
+pub struct Reservation {
     unread: Arc<Unread>,
     pool: Pool,
     bytes: usize,
 }
 
-impl Held {
+impl Reservation {
     pub(super) fn new(unread: Arc<Unread>, pool: Pool, bytes: usize) -> Self {
         let mut held = Self { unread, pool, bytes: 0 };
         held.resize(bytes);
@@ -171,24 +171,24 @@ impl Held {
         if bytes == self.bytes {
             return;
         }
-        let Unread { intake, bytes: own, .. } = &*self.unread;
-        for counters in [own, &intake.unread] {
+        let Unread { budget, bytes: own, .. } = &*self.unread;
+        for counters in [own, &budget.unread] {
             counters[self.pool as usize].fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
         }
         if self.pool == Pool::Streams && bytes < self.bytes {
-            intake.freed.notify_one();
+            budget.freed.notify_one();
         }
         self.bytes = bytes;
     }
 
     /// Fails if, with this reservation, the connection or the whole pool exceeds its limit.
     fn check(&self) -> Result<(), Fault> {
-        let (intake, (own, all)) = (&self.unread.intake, self.unread.used(self.pool));
+        let (budget, (own, all)) = (&self.unread.budget, self.unread.used(self.pool));
         let small = self.bytes <= SMALL_BYTES;
-        let room = if small { intake.bytes_max.saturating_mul(2) } else { intake.bytes_max };
-        let part = intake.bytes_max / PARTS;
-        let (who, held, limit) = if all > room {
-            ("clients have", all, room)
+        let pool_max = if small { budget.bytes_max.saturating_mul(2) } else { budget.bytes_max };
+        let part = budget.bytes_max / PARTS;
+        let (who, held, limit) = if all > pool_max {
+            ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
             // A client that has read all earlier responses is exempt from the connection's limit.
             ("this client has", own, part)
@@ -203,7 +203,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.resize(0);
     }
@@ -221,14 +221,14 @@ mod tests {
 
     #[test]
     fn a_client_that_does_not_read_leaves_memory_for_others() {
-        let (intake, large) = (Intake::new(8 * SMALL_BYTES), answer(SMALL_BYTES + 1));
-        let client = || Unread::new(Arc::clone(&intake));
+        let (budget, large) = (BufferBudget::new(8 * SMALL_BYTES), answer(SMALL_BYTES + 1));
+        let client = || Unread::new(Arc::clone(&budget));
         let slow = client();
         let first = Arc::clone(&slow).hold(&large).unwrap();
         let refused = Arc::clone(&slow).hold(&large).unwrap_err();
         assert_eq!(refused.reason, Reason::Busy);
         assert!(refused.message.contains("this client has"), "{refused}");
-        assert!(slow.room() < client().room());
+        assert!(slow.available() < client().available());
 
         let mut others: Vec<_> = (0..6).map(|_| client().hold(&large).expect("other clients get memory")).collect();
         let refused = client().hold(&large).unwrap_err();
@@ -241,8 +241,8 @@ mod tests {
 
     #[tokio::test]
     async fn streams_wait_for_memory_and_take_none_from_responses() {
-        let intake = Intake::new(4 * PAGE_BYTES);
-        let (stalled, other) = (Unread::new(Arc::clone(&intake)), Unread::new(intake));
+        let budget = BufferBudget::new(4 * PAGE_BYTES);
+        let (stalled, other) = (Unread::new(Arc::clone(&budget)), Unread::new(budget));
         let mut page = stalled.reserve_page().await;
         page.resize(100 * PAGE_BYTES);
         Arc::clone(&stalled).hold(&answer(SMALL_BYTES + 1)).expect("gets on the same connection succeed");
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_response_counts_until_its_last_chunk_is_written() {
-        let unread = Unread::new(Intake::new(usize::MAX));
+        let unread = Unread::new(BufferBudget::new(usize::MAX));
         let chunks = |bytes: usize| {
             let response = hyper::Response::new(axum::body::Body::from(vec![7_u8; bytes]));
             let body = crate::net::Outgoing::wrap(response, Arc::clone(&unread)).into_body();

@@ -26,7 +26,7 @@ use std::time::Duration;
 const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 /// How long a stopping node waits for the export of its last spans.
-const LAST_SPANS: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     static CURRENT: Parent;
@@ -58,7 +58,7 @@ impl Parent {
     }
 
     /// Runs `work` so that [`Self::current`] returns this span.
-    pub(crate) fn around<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+    pub(crate) fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, work)
     }
 
@@ -119,7 +119,7 @@ impl Tracer {
     /// Exports the last spans.
     pub(crate) async fn close(self) {
         // The export needs the runtime, so this must not block it. `Logged` reports a failure.
-        drop(tokio::task::spawn_blocking(move || self.0.1.shutdown_with_timeout(LAST_SPANS)).await);
+        drop(tokio::task::spawn_blocking(move || self.0.1.shutdown_with_timeout(FLUSH_TIMEOUT)).await);
     }
 }
 

@@ -30,12 +30,12 @@ impl NodeClock {
 
     /// Converts a monotonic time of the logic to an [`Instant`].
     #[must_use]
-    pub fn moment(&self, mono_us: u64) -> Instant {
+    pub fn instant(&self, mono_us: u64) -> Instant {
         self.began + Duration::from_micros(mono_us)
     }
 
     /// Publishes the latest value of the logic's hybrid logical clock (HLC). The event loop calls this.
-    pub fn note(&self, latest: Hlc) {
+    pub fn set_hlc(&self, latest: Hlc) {
         self.latest.store(latest.0, Ordering::Relaxed);
     }
 

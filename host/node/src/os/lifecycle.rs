@@ -28,30 +28,30 @@ pub struct Lifecycle {
     pub digested: AtomicU64,
     /// The node has handed over all its data. It exits after load balancers had time to notice.
     pub has_handed_over: AtomicBool,
-    runs: AtomicBool,
-    drains: AtomicBool,
+    is_running: AtomicBool,
+    is_draining: AtomicBool,
 }
 
 impl Lifecycle {
     /// Marks the event loop as accepting requests.
-    pub fn run(&self) {
-        self.runs.store(true, Ordering::Release);
+    pub fn set_running(&self) {
+        self.is_running.store(true, Ordering::Release);
     }
 
     /// Whether the event loop accepts requests.
     #[must_use]
-    pub fn runs(&self) -> bool {
-        self.runs.load(Ordering::Acquire)
+    pub fn is_running(&self) -> bool {
+        self.is_running.load(Ordering::Acquire)
     }
 
     /// Marks the node as about to stop. It still serves requests, but reports that it is not ready.
     pub fn drain(&self) {
-        self.drains.store(true, Ordering::Relaxed);
+        self.is_draining.store(true, Ordering::Relaxed);
     }
 
     /// Whether the node is about to stop.
     #[must_use]
-    pub fn drains(&self) -> bool {
-        self.drains.load(Ordering::Relaxed)
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
     }
 }

@@ -15,8 +15,8 @@ const MIB: u64 = 1 << 20;
 const BASE_BYTES: u64 = 96 * MIB;
 /// Without a memory limit, the metadata cache gets the machine's memory divided by this, or the minimum below if that
 /// is more.
-const OUTLINE_PARTS_OF_MACHINE: u64 = 16;
-const OUTLINE_BYTES_MIN: u64 = 32 * MIB;
+const META_CACHE_DIVISOR: u64 = 16;
+const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
 /// Without a memory limit: the buffer sizes for incoming requests, and for outgoing messages to one peer.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
@@ -31,7 +31,7 @@ pub struct Budget {
     /// Block cache and write buffers of each storage engine.
     pub engine: u64,
     /// The cache of record metadata.
-    pub outlines: u64,
+    pub meta_cache: u64,
     /// Requests that are being received. Unread responses and unread stream pages each have a budget of the same size.
     pub intake: usize,
     /// Outgoing messages that are queued for one peer.
@@ -47,7 +47,7 @@ impl Budget {
         Self {
             limit: None,
             engine,
-            outlines: (machine_bytes / OUTLINE_PARTS_OF_MACHINE).max(OUTLINE_BYTES_MIN),
+            meta_cache: (machine_bytes / META_CACHE_DIVISOR).max(META_CACHE_BYTES_MIN),
             intake: INTAKE_BYTES.max(limits.batch_bytes_max.saturating_mul(INTAKE_BATCHES)),
             outbox: OUTBOX_BYTES,
             limits: limits.clone(),
@@ -75,7 +75,7 @@ impl Budget {
         Self {
             limit: Some(limit),
             engine,
-            outlines: usable - engine * engines,
+            meta_cache: usable - engine * engines,
             intake: self.intake.min(requests),
             outbox: self.outbox.min(requests),
             limits,
@@ -87,9 +87,9 @@ impl Budget {
     /// The process aims at three quarters of its limit. The rest is for bursts, and for memory that the allocator has
     /// not returned yet.
     #[must_use]
-    pub fn outlines_now(&self, outline_bytes: u64, resident_bytes: u64) -> u64 {
-        let room = |limit: u64| (outline_bytes + limit / 4 * 3).saturating_sub(resident_bytes);
-        self.limit.map_or(u64::MAX, room).min(self.outlines)
+    pub fn meta_cache_now(&self, cache_bytes: u64, resident_bytes: u64) -> u64 {
+        let available = |limit: u64| (cache_bytes + limit / 4 * 3).saturating_sub(resident_bytes);
+        self.limit.map_or(u64::MAX, available).min(self.meta_cache)
     }
 }
 
@@ -104,33 +104,33 @@ mod tests {
     #[test]
     fn without_a_limit_the_settings_apply_and_the_machine_sizes_the_meta_cache() {
         let budget = unlimited();
-        assert_eq!((budget.engine, budget.outlines, &budget.limits), (256 * MIB, 1_024 * MIB, &Limits::default()));
-        assert_eq!(budget.outlines_now(0, u64::MAX), 1_024 * MIB);
-        assert_eq!(Budget::unlimited(MIB, &Limits::default(), 0).outlines, 32 * MIB);
+        assert_eq!((budget.engine, budget.meta_cache, &budget.limits), (256 * MIB, 1_024 * MIB, &Limits::default()));
+        assert_eq!(budget.meta_cache_now(0, u64::MAX), 1_024 * MIB);
+        assert_eq!(Budget::unlimited(MIB, &Limits::default(), 0).meta_cache, 32 * MIB);
     }
 
     #[test]
     fn a_small_limit_shrinks_the_engines_and_still_admits_the_largest_batch() {
         let budget = unlimited().within(LIMIT_BYTES_MIN, 1);
-        assert_eq!((budget.engine, budget.outlines), (64 * MIB, 96 * MIB));
+        assert_eq!((budget.engine, budget.meta_cache), (64 * MIB, 96 * MIB));
         assert_eq!(unlimited().within(LIMIT_BYTES_MIN, 2).engine, 32 * MIB);
-        for room in [budget.intake, budget.outbox, budget.limits.operations_bytes_max] {
-            assert_eq!(room, 20 << 20);
+        for bytes in [budget.intake, budget.outbox, budget.limits.operations_bytes_max] {
+            assert_eq!(bytes, 20 << 20);
         }
     }
 
     #[test]
     fn a_large_limit_goes_to_the_meta_cache_and_raises_no_setting() {
         let budget = unlimited().within(65_536 * MIB, 1);
-        assert_eq!(budget, Budget { limit: Some(65_536 * MIB), outlines: (65_536 - 96 - 256) * MIB, ..unlimited() });
+        assert_eq!(budget, Budget { limit: Some(65_536 * MIB), meta_cache: (65_536 - 96 - 256) * MIB, ..unlimited() });
     }
 
     #[test]
     fn the_meta_cache_shrinks_when_the_process_nears_its_limit() {
         let budget = unlimited().within(1_000 * MIB, 1);
-        assert_eq!(budget.outlines_now(0, 60 * MIB), budget.outlines);
-        assert_eq!(budget.outlines_now(300 * MIB, 700 * MIB), 350 * MIB);
-        assert_eq!(budget.outlines_now(300 * MIB, 850 * MIB), 200 * MIB);
-        assert_eq!(budget.outlines_now(300 * MIB, 2_000 * MIB), 0);
+        assert_eq!(budget.meta_cache_now(0, 60 * MIB), budget.meta_cache);
+        assert_eq!(budget.meta_cache_now(300 * MIB, 700 * MIB), 350 * MIB);
+        assert_eq!(budget.meta_cache_now(300 * MIB, 850 * MIB), 200 * MIB);
+        assert_eq!(budget.meta_cache_now(300 * MIB, 2_000 * MIB), 0);
     }
 }

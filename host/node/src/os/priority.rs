@@ -10,7 +10,7 @@ const NICE: i32 = 5;
 /// Lowers the priority of the calling thread, and of the threads that it spawns afterwards.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library does not have this call")]
-pub(crate) fn step_back() {
+pub(crate) fn lower() {
     // SAFETY: `nice` takes no pointers. On Linux it affects only this thread, and a thread may always lower its
     // priority.
     let _ = unsafe { libc::nice(NICE) };
@@ -21,9 +21,9 @@ pub(crate) fn step_back() {
 pub(crate) const fn step_back() {}
 
 /// Runs `work` at low priority and waits for it. Threads that `work` spawns keep the low priority.
-pub(crate) fn behind<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn run_low<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let work = || {
-        step_back();
+        lower();
         work()
     };
     thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| resume_unwind(panic))
@@ -42,7 +42,7 @@ mod tests {
     #[test]
     fn spawned_threads_inherit_the_low_priority_and_the_caller_keeps_its_own() {
         let before = nice();
-        let started = behind(|| thread::spawn(nice));
+        let started = run_low(|| thread::spawn(nice));
         assert_eq!(started.join().expect("it does not panic"), (before + NICE).min(19));
         assert_eq!(nice(), before);
     }

@@ -1,7 +1,7 @@
 //! The disk threads, which run all blocking storage jobs so that the event loop never waits for the disk.
 //!
 //! - The writer thread does group commit without a timer. It takes the queued writes, merges them with the stored
-//!   records ([`replica::absorb`]), and commits them as one batch with at most one fsync. There is only one writer, so
+//!   records ([`replica::merge_writes`]), and commits them as one batch with at most one fsync. There is only one writer, so
 //!   a key never has two merges in flight.
 //! - The reader threads serve the reads that clients wait for.
 //! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
@@ -13,22 +13,22 @@
 //! applies an operation of a data type between reading the old record and writing the new one.
 
 mod digests;
-mod outlines;
+mod meta_cache;
 mod scrub;
 mod parts;
 mod readers;
-mod turns;
+mod scheduler;
 mod writer;
 
 pub use digests::SharedDigests;
-pub use outlines::{OutlineUsage, SharedOutlines};
+pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
 
 use crate::runtime::event::Event;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
 use mks_logic::protocol::message::Want;
-use mks_logic::replica::{self, Outlines};
-use readers::{HANDED_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
+use mks_logic::replica::{self, MetaCache};
+use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
 use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,12 +43,12 @@ use writer::write_jobs;
 /// the job.
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct Disk {
-    outlines: Arc<dyn Outlines>,
+    meta_cache: Arc<dyn MetaCache>,
     partition_bits: u8,
     /// Jobs for the writer thread since the last dispatch.
-    gathered: Vec<Job>,
+    pending_writes: Vec<Job>,
     /// Point reads since the last dispatch.
-    gathered_reads: Vec<Job>,
+    pending_reads: Vec<Job>,
     writes: Sender<Vec<Job>>,
     reads: Sender<Vec<Job>>,
     background: Sender<Job>,
@@ -83,13 +83,13 @@ impl Disk {
         let ((background, background_queue), (plugin_calls, plugin_queue)) = (channel(), channel());
         threads.push(spawn("mks-comparer", parts, move |parts| run_background_jobs(parts, &background_queue))?);
         threads.push(spawn("mks-asker", parts, move |parts| run_plugin_jobs(parts, &plugin_queue))?);
-        let (outlines, partition_bits) = (Arc::clone(&parts.outlines), parts.partition_bits);
-        let (gathered, gathered_reads) = (Vec::new(), Vec::new());
+        let (meta_cache, partition_bits) = (Arc::clone(&parts.meta_cache), parts.partition_bits);
+        let (pending_writes, pending_reads) = (Vec::new(), Vec::new());
         Ok(Self {
-            outlines,
+            meta_cache,
             partition_bits,
-            gathered,
-            gathered_reads,
+            pending_writes,
+            pending_reads,
             writes,
             reads,
             background,
@@ -102,14 +102,14 @@ impl Disk {
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
         if let Job::Read(ReadJob { key, want: Want::Digest, .. }) = &job
-            && let Some(outcome) = replica::remembered(&*self.outlines, key, self.partition_bits)
+            && let Some(outcome) = replica::cached_digest(&*self.meta_cache, key, self.partition_bits)
         {
             return Some(job.done(Outcome::Found(outcome)));
         }
         // A send fails only if the receiving thread has exited, and in that case the node is stopping.
         match job.queue() {
-            Queue::Commit | Queue::Maintenance => self.gathered.push(job),
-            Queue::Read if is_point_read(&job) => self.gathered_reads.push(job),
+            Queue::Commit | Queue::Maintenance => self.pending_writes.push(job),
+            Queue::Read if is_point_read(&job) => self.pending_reads.push(job),
             Queue::Read => drop(self.reads.send(vec![job])),
             Queue::Background => drop(self.background.send(job)),
             Queue::Plugin => drop(self.plugin_calls.send(job)),
@@ -118,19 +118,19 @@ impl Disk {
     }
 
     /// Sends the buffered jobs to the writer thread and the reader threads.
-    pub fn hand_over(&mut self) {
-        if !self.gathered.is_empty() {
-            drop(self.writes.send(mem::take(&mut self.gathered)));
+    pub fn dispatch(&mut self) {
+        if !self.pending_writes.is_empty() {
+            drop(self.writes.send(mem::take(&mut self.pending_writes)));
         }
-        while !self.gathered_reads.is_empty() {
-            let rest = self.gathered_reads.split_off(self.gathered_reads.len().min(HANDED_READS_MAX));
-            drop(self.reads.send(mem::replace(&mut self.gathered_reads, rest)));
+        while !self.pending_reads.is_empty() {
+            let rest = self.pending_reads.split_off(self.pending_reads.len().min(DISPATCH_READS_MAX));
+            drop(self.reads.send(mem::replace(&mut self.pending_reads, rest)));
         }
     }
 
     /// Closes the queues, and blocks until the threads have finished all queued jobs.
     pub fn stop(mut self) {
-        self.hand_over();
+        self.dispatch();
         let threads = mem::take(&mut self.threads);
         drop(self);
         for thread in threads {

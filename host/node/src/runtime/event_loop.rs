@@ -13,11 +13,11 @@ use crate::runtime::event::Event;
 use crate::runtime::peer::{Link, LinkParts};
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::status;
-use crate::service::view::{ChangeView, PeerView, PumpView, ScrubView};
+use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView};
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Entry, State};
 use mks_logic::model::id::{Epoch, NodeId};
-use mks_logic::node::{Figures, Node, ScrubFigures, SyncFigures};
+use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
@@ -30,9 +30,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
 
 /// The most events that one iteration handles, so that no source of input starves another.
-const EVENTS_PER_TURN: usize = 64;
+const EVENT_BATCH_MAX: usize = 64;
 /// The most client requests that one iteration handles.
-const CALLS_PER_TURN: usize = 256;
+const CALL_BATCH_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
 /// How often the event loop publishes its [`NodeView`] and updates the metrics.
@@ -44,7 +44,7 @@ const FORKED: &str = "another node has other partition owners in the same epoch,
 
 /// Why the event loop exited.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ended {
+pub enum ExitReason {
     /// A shutdown was requested.
     #[error("stopped")]
     Stopped,
@@ -61,7 +61,7 @@ pub enum Ended {
 
 /// The dependencies of the event loop: the logic, its sources of input, and the receivers of its effects.
 #[expect(missing_debug_implementations, reason = "made of trait objects and queues")]
-pub struct PumpParts {
+pub struct EventLoopParts {
     /// The state machine that makes all decisions.
     pub node: Node,
     pub me: NodeId,
@@ -94,26 +94,26 @@ pub struct PumpParts {
     /// Where the event loop publishes the latest cluster state, for the gRPC and HTTP handlers.
     pub state: Arc<ArcSwap<State>>,
     /// Where the event loop publishes its status snapshot, for the gRPC and HTTP handlers.
-    pub view: Arc<ArcSwap<PumpView>>,
+    pub view: Arc<ArcSwap<NodeView>>,
 }
 
 /// A client request that the logic has not answered yet.
-struct Waiting {
+struct PendingRequest {
     waiter: Waiter,
     /// `None` for a long poll, which metrics do not count.
     kind: Option<OperationKind>,
     since: Instant,
 }
 
-struct Pump {
-    parts: PumpParts,
+struct EventLoop {
+    parts: EventLoopParts,
     /// A buffer that is reused for the effects of each step.
     effects: Vec<Effect>,
     /// Results of reads that hit the metadata cache. They become inputs of the logic right after the current step.
-    found: VecDeque<Done>,
+    cache_hits: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket matches a reply of the logic to its client request.
     tickets: u64,
-    waiting: BTreeMap<Ticket, Waiting>,
+    waiting: BTreeMap<Ticket, PendingRequest>,
     links: BTreeMap<NodeId, Link>,
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
@@ -121,65 +121,65 @@ struct Pump {
     /// Peers whose ring differs from this node's in the same epoch, each with the epoch in which that was last logged.
     forked: BTreeMap<NodeId, Epoch>,
     /// The logic's statistics at the last update of the metrics, which are increased by the difference.
-    counted: Figures,
-    counted_sync: SyncFigures,
-    counted_scrub: ScrubFigures,
+    last_stats: Stats,
+    last_sync_stats: SyncStats,
+    last_scrub_stats: ScrubStats,
     change: Option<ChangeView>,
     /// Set when the loop must exit after the current iteration.
-    broken: Option<Ended>,
+    exit: Option<ExitReason>,
     traced: Option<Steps>,
 }
 
 /// Runs the event loop until `stop` is set, the store fails or the node is fenced. Before returning, waits for the disk
 /// threads to finish their queued jobs.
-pub async fn run(parts: PumpParts, mut stop: watch::Receiver<bool>) -> Ended {
-    let mut pump = Pump {
+pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> ExitReason {
+    let mut event_loop = EventLoop {
         effects: Vec::new(),
-        found: VecDeque::new(),
+        cache_hits: VecDeque::new(),
         tickets: 0,
         waiting: BTreeMap::new(),
         links: BTreeMap::new(),
         levels: BTreeMap::new(),
         addresses: AddressBook::new(parts.gossip.is_ipv6(), LOOKUP_PERIOD),
         forked: BTreeMap::new(),
-        counted: Figures::default(),
-        counted_sync: SyncFigures::default(),
-        counted_scrub: ScrubFigures::default(),
+        last_stats: Stats::default(),
+        last_sync_stats: SyncStats::default(),
+        last_scrub_stats: ScrubStats::default(),
         change: None,
-        broken: None,
+        exit: None,
         traced: parts.tracer.clone().map(Steps::new),
         parts,
     };
-    let first = pump.parts.states.borrow_and_update().clone();
-    pump.cluster(first);
-    let ended = pump.turn_until(&mut stop).await;
-    let Pump { parts: PumpParts { disk, mut events, .. }, .. } = pump;
+    let first = event_loop.parts.states.borrow_and_update().clone();
+    event_loop.apply_state(first);
+    let ended = event_loop.run_until(&mut stop).await;
+    let EventLoop { parts: EventLoopParts { disk, mut events, .. }, .. } = event_loop;
     // Joining the disk threads may take an fsync, so it runs on a blocking thread. The disk threads block while the
     // event channel is full, so a task must keep draining the channel.
-    let listener = tokio::spawn(async move { while events.recv().await.is_some() {} });
+    let drain = tokio::spawn(async move { while events.recv().await.is_some() {} });
     drop(tokio::task::spawn_blocking(move || disk.stop()).await);
-    listener.abort();
+    drain.abort();
     ended
 }
 
-impl Pump {
-    async fn turn_until(&mut self, stop: &mut watch::Receiver<bool>) -> Ended {
-        let mut events = Vec::with_capacity(EVENTS_PER_TURN);
-        let mut calls = Vec::with_capacity(CALLS_PER_TURN);
+impl EventLoop {
+    async fn run_until(&mut self, stop: &mut watch::Receiver<bool>) -> ExitReason {
+        let mut events = Vec::with_capacity(EVENT_BATCH_MAX);
+        let mut calls = Vec::with_capacity(CALL_BATCH_MAX);
         let mut view = interval(VIEW_PERIOD);
         view.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut wake = std::pin::pin!(sleep_until(Instant::now()));
         loop {
-            self.parts.disk.hand_over();
-            self.arm(wake.as_mut());
+            self.parts.disk.dispatch();
+            self.arm_timer(wake.as_mut());
             tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return Ended::Stopped,
-                n = self.parts.events.recv_many(&mut events, EVENTS_PER_TURN) => {
-                    if n == 0 { return Ended::Stopped; }
+                _ = stop.wait_for(|stop| *stop) => return ExitReason::Stopped,
+                n = self.parts.events.recv_many(&mut events, EVENT_BATCH_MAX) => {
+                    if n == 0 { return ExitReason::Stopped; }
                     events.drain(..).for_each(|event| self.event(event));
                 }
-                n = self.parts.calls.recv_many(&mut calls, CALLS_PER_TURN) => {
-                    if n == 0 { return Ended::Stopped; }
+                n = self.parts.calls.recv_many(&mut calls, CALL_BATCH_MAX) => {
+                    if n == 0 { return ExitReason::Stopped; }
                     let since = Instant::now();
                     calls.drain(..).for_each(|call| self.call(call, since));
                 }
@@ -193,13 +193,13 @@ impl Pump {
                 }
                 Ok(()) = self.parts.states.changed() => {
                     let state = self.parts.states.borrow_and_update().clone();
-                    self.cluster(state);
+                    self.apply_state(state);
                 }
-                () = self.addresses.learn() => {}
+                () = self.addresses.update() => {}
                 () = wake.as_mut() => self.step(Input::Tick),
                 _ = view.tick() => self.publish(),
             }
-            if let Some(ended) = self.broken.take() {
+            if let Some(ended) = self.exit.take() {
                 return ended;
             }
         }
@@ -207,11 +207,11 @@ impl Pump {
 
     /// Sets the timer to the logic's next wake-up time. An early tick is harmless, so a pending timer is only moved to
     /// an earlier time.
-    fn arm(&self, mut wake: std::pin::Pin<&mut Sleep>) {
-        let wish = self.parts.node.next_wake().map(|at_us| self.parts.links.clock.moment(at_us));
-        let wish = wish.unwrap_or_else(|| Instant::now() + Duration::from_secs(1));
-        if wake.is_elapsed() || wish < wake.deadline() {
-            wake.as_mut().reset(wish);
+    fn arm_timer(&self, mut wake: std::pin::Pin<&mut Sleep>) {
+        let wake_at = self.parts.node.next_wake().map(|at_us| self.parts.links.clock.instant(at_us));
+        let wake_at = wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(1));
+        if wake.is_elapsed() || wake_at < wake.deadline() {
+            wake.as_mut().reset(wake_at);
         }
     }
 
@@ -238,7 +238,7 @@ impl Pump {
             }
             Event::Arrived { peer } => self.step(Input::Arrived { peer }),
             Event::Done(jobs) => jobs.into_iter().for_each(|done| self.step(Input::Done(done))),
-            Event::StoreBroken(reason) => self.broken = Some(Ended::StoreBroken(reason)),
+            Event::StoreBroken(reason) => self.exit = Some(ExitReason::StoreBroken(reason)),
         }
     }
 
@@ -246,27 +246,27 @@ impl Pump {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let kind = (!request.operation.is_long_poll()).then(|| request.operation.kind());
-        self.waiting.insert(ticket, Waiting { waiter, kind, since });
+        self.waiting.insert(ticket, PendingRequest { waiter, kind, since });
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
     /// Starts a repair. Replies with the statistics from before the start, and the amount of work in `demanded`.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
-        let before = self.parts.node.sync_figures();
+        let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
-        let demanded = self.parts.node.sync_figures().demanded;
+        let demanded = self.parts.node.sync_stats().demanded;
         self.publish();
         // The repair continues even if the operator has disconnected.
-        let _ = started.send(SyncFigures { demanded, ..before });
+        let _ = started.send(SyncStats { demanded, ..before });
     }
 
     /// Starts a scrub. Replies with the statistics from before the start, and the amount of work in `demanded`.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
-        let before = self.parts.node.scrub_figures();
+        let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
-        let demanded = self.parts.node.scrub_figures().demanded;
+        let demanded = self.parts.node.scrub_stats().demanded;
         self.publish();
-        let _ = started.send(ScrubFigures { demanded, ..before });
+        let _ = started.send(ScrubStats { demanded, ..before });
     }
 
     fn step(&mut self, input: Input) {
@@ -283,16 +283,16 @@ impl Pump {
                 traced.input(&input, trace.take());
             }
             self.parts.node.step(self.parts.links.clock.now(), input, &*self.parts.resolve, &mut effects);
-            self.parts.links.clock.note(self.parts.node.clock());
+            self.parts.links.clock.set_hlc(self.parts.node.clock());
             for effect in effects.drain(..) {
-                self.act(effect);
+                self.execute(effect);
             }
-            next = self.found.pop_front().map(Input::Done);
+            next = self.cache_hits.pop_front().map(Input::Done);
         }
         self.effects = effects;
     }
 
-    fn act(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         let trace = self.traced.as_mut().and_then(|traced| traced.effect(&effect));
         match effect {
             Effect::Send { to, message } => {
@@ -306,7 +306,7 @@ impl Pump {
                     self.parts.gossip.try_send(address, self.parts.node.incarnation(), &data);
                 }
             }
-            Effect::Disk(job) => self.found.extend(self.parts.disk.submit(job)),
+            Effect::Disk(job) => self.cache_hits.extend(self.parts.disk.submit(job)),
             // One queued proposal is enough: the logic proposes a dropped entry again.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
@@ -314,7 +314,7 @@ impl Pump {
     }
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        if let Some(Waiting { waiter, kind, since }) = self.waiting.remove(&ticket) {
+        if let Some(PendingRequest { waiter, kind, since }) = self.waiting.remove(&ticket) {
             if let Some(kind) = kind {
                 self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
             }
@@ -324,7 +324,7 @@ impl Pump {
 
     /// Applies a new cluster state. Opens and closes peer links to match its members, and passes the state to the
     /// handlers and the logic.
-    fn cluster(&mut self, state: Arc<State>) {
+    fn apply_state(&mut self, state: Arc<State>) {
         let me = self.parts.me;
         let left = self.links.keys().copied().filter(|node| !state.members.contains_key(node)).collect::<Vec<NodeId>>();
         for node in left {
@@ -348,7 +348,7 @@ impl Pump {
             }
         }
         self.parts.digests.learn(state.all_copies_max());
-        self.parts.shadows.learn(&state);
+        self.parts.shadows.update(&state);
         self.change = state.change.as_ref().map(|change| match self.change {
             Some(known) if known.id == change.id => known,
             _ => ChangeView { id: change.id, since: Instant::now(), left_then: change.waits.len() as u32 },
@@ -357,7 +357,7 @@ impl Pump {
         self.step(Input::Cluster(state));
         // A node that was removed from the cluster does not exit here: the epoch log reports the reason to it.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
-            self.broken = Some(Ended::Fenced(me));
+            self.exit = Some(ExitReason::Fenced(me));
         }
         self.publish();
     }
@@ -384,36 +384,44 @@ impl Pump {
             }
         }
         let (node, now) = (&self.parts.node, self.parts.links.clock.now());
-        let owed: BTreeMap<NodeId, HintCount> = node.hints().collect();
+        let pending: BTreeMap<NodeId, HintCount> = node.hints().collect();
         let needs_sync = node.needs_comparison();
         let peer = |(node, alive, linked, clock_offset_ms)| {
-            let owed = owed.get(&node).copied().unwrap_or_default();
+            let pending = pending.get(&node).copied().unwrap_or_default();
             let needs_sync = needs_sync.get(&node).copied().unwrap_or_default();
-            PeerView { node, alive, linked, level: self.parts.node.level_of(node), clock_offset_ms, owed, needs_sync }
+            PeerView {
+                node,
+                alive,
+                linked,
+                level: self.parts.node.level_of(node),
+                clock_offset_ms,
+                pending,
+                needs_sync,
+            }
         };
-        self.parts.view.store(Arc::new(PumpView {
+        self.parts.view.store(Arc::new(NodeView {
             incarnation: node.incarnation(),
-            hears_clocks: node.hears_clocks(),
+            hears_clocks: node.can_check_clock(),
             clock_off_ms: node.clock_off(now),
             ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
             peers: node.peers().map(peer).collect(),
             operations: node.operations() as u64,
-            sync: node.sync_figures(),
+            sync: node.sync_stats(),
             disputed: node.disputed_keys(now.mono_us),
-            scrub: ScrubView { figures: node.scrub_figures(), faults: node.disk_faults().copied().collect() },
+            scrub: ScrubView { stats: node.scrub_stats(), faults: node.disk_faults().copied().collect() },
             moves: node.moves(),
-            sealing: Some(node.sealing()),
+            gc: Some(node.gc_progress()),
             change: self.change,
         }));
-        let figures = self.parts.node.figures();
-        self.parts.metrics.logic(self.counted, figures);
-        self.counted = figures;
-        let sync = self.parts.node.sync_figures();
-        self.parts.metrics.sync(self.counted_sync, sync);
-        self.counted_sync = sync;
-        let scrub = self.parts.node.scrub_figures();
-        self.parts.metrics.scrub(self.counted_scrub, scrub);
-        self.counted_scrub = scrub;
-        self.parts.metrics.seals(&self.parts.state.load(), &self.parts.node.sealing());
+        let stats = self.parts.node.stats();
+        self.parts.metrics.logic(self.last_stats, stats);
+        self.last_stats = stats;
+        let sync = self.parts.node.sync_stats();
+        self.parts.metrics.sync(self.last_sync_stats, sync);
+        self.last_sync_stats = sync;
+        let scrub = self.parts.node.scrub_stats();
+        self.parts.metrics.scrub(self.last_scrub_stats, scrub);
+        self.last_scrub_stats = scrub;
+        self.parts.metrics.gc(&self.parts.state.load(), &self.parts.node.gc_progress());
     }
 }

@@ -69,7 +69,7 @@ impl Line {
 }
 
 #[derive(Debug, Serialize)]
-struct Stamped {
+struct Record {
     #[serde(serialize_with = "rfc3339")]
     time: u64,
     node: u64,
@@ -88,7 +88,7 @@ fn rfc3339<S: serde::Serializer>(ms: &u64, serializer: S) -> Result<S::Ok, S::Er
 }
 
 enum Job {
-    Write(Box<Stamped>),
+    Write(Box<Record>),
     /// The audit thread drops this job, and with it the sender, after it has written all earlier lines.
     Flush {
         _done: oneshot::Sender<()>,
@@ -142,8 +142,8 @@ impl Audit {
         let Some(target) = &self.target else { return };
         let Some(suppressed) = self.admit(&line, now_ms) else { return };
         let suppressed = (suppressed > 0).then_some(suppressed);
-        let stamped = Stamped { time: now_ms, node: self.node.0, line, suppressed, dropped: None };
-        if self.queue.get_or_init(|| self.start(target.clone())).try_send(Job::Write(Box::new(stamped))).is_err() {
+        let record = Record { time: now_ms, node: self.node.0, line, suppressed, dropped: None };
+        if self.queue.get_or_init(|| self.start(target.clone())).try_send(Job::Write(Box::new(record))).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -190,10 +190,10 @@ impl Audit {
 fn write_all(jobs: Receiver<Job>, dropped: &AtomicU64, mut write: impl FnMut(&[u8]) -> io::Result<()>) {
     let mut reported = 0;
     for job in jobs {
-        let Job::Write(mut stamped) = job else { continue };
+        let Job::Write(mut record) = job else { continue };
         let lost = dropped.load(Ordering::Relaxed);
-        stamped.dropped = (lost > reported).then(|| lost - reported);
-        let line = serde_json::to_string(&stamped).map_err(io::Error::from);
+        record.dropped = (lost > reported).then(|| lost - reported);
+        let line = serde_json::to_string(&record).map_err(io::Error::from);
         match line.and_then(|line| write((line + "\n").as_bytes())) {
             Ok(()) => reported = lost,
             Err(error) => {

@@ -128,7 +128,7 @@ impl Security {
         let plain = async || Stream::socket(address).await.map(Stream::from);
         let Some(tls) = self.tls.load_full() else { return plain().await };
         let mut stream = match tls.connect(address, expected.map(|node| node.0)).await {
-            Err(error) if mks_tls::is_unspoken(&error) && !self.settings.tls.is_required(Port::Peer) => {
+            Err(error) if mks_tls::is_tls_unsupported(&error) && !self.settings.tls.is_required(Port::Peer) => {
                 return plain().await;
             }
             connected => connected?,

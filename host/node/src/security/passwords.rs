@@ -76,7 +76,7 @@ impl Passwords {
         if is_remembered()? {
             return Ok(());
         }
-        let turn = self.turn().await?;
+        let permit = self.acquire_permit().await?;
         // While this attempt waited, concurrent attempts may have cached the result or triggered the throttle.
         if is_remembered()? {
             return Ok(());
@@ -84,7 +84,7 @@ impl Passwords {
         // An attempt counts as failed until it has succeeded, so cancelled attempts are throttled too.
         self.count_failure(source, now_ms);
         let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
-        let (is_right, _turn) = compute(turn, move || matches(&password, stored.as_deref())).await?;
+        let (is_right, _permit) = compute(permit, move || matches(&password, stored.as_deref())).await?;
         if !is_right {
             lock(&self.wrong).touch((source, pair), now_ms);
             return Err(Denial::Password);
@@ -113,7 +113,7 @@ impl Passwords {
         blake3::keyed_hash(&self.digest_key, format!("{first}\n{second}").as_bytes()).into()
     }
 
-    async fn turn(&self) -> Result<Turn, Denial> {
+    async fn acquire_permit(&self) -> Result<Turn, Denial> {
         let _waiting = self.waiting.try_acquire().map_err(|_| Denial::Busy)?;
         Arc::clone(&self.hashing).acquire_owned().await.map_err(|_| Denial::Busy)
     }
@@ -132,10 +132,10 @@ fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> b
 /// Runs `work` on a blocking thread. The thread holds the permit, so a client can't free the permit by cancelling its
 /// call.
 async fn compute<T: Send + 'static>(
-    turn: Turn,
+    permit: Turn,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<(T, Turn), Denial> {
-    tokio::task::spawn_blocking(move || (work(), turn)).await.map_err(|_| Denial::Busy)
+    tokio::task::spawn_blocking(move || (work(), permit)).await.map_err(|_| Denial::Busy)
 }
 
 impl Security {
@@ -146,7 +146,7 @@ impl Security {
                 "a password has at least {CHARACTERS_MIN} characters and at most {BYTES_MAX} bytes. Nothing was changed"
             )));
         }
-        let (hashed, _) = compute(self.passwords.turn().await?, move || hash(&password)).await?;
+        let (hashed, _) = compute(self.passwords.acquire_permit().await?, move || hash(&password)).await?;
         Ok(hashed.ok_or(Denial::Busy)?)
     }
 }

@@ -44,8 +44,8 @@ impl Spent {
 
     fn check(&self, limits: RateLimits) -> Result<(), Exceeded> {
         let check = |spent: f64, rate: u64, unit| match spent + 1.0 - rate as f64 {
-            debt if rate > 0 && debt > 0.0 => {
-                Err(Exceeded { rate, unit, wait: Duration::from_secs_f64(debt / rate as f64) })
+            deficit if rate > 0 && deficit > 0.0 => {
+                Err(Exceeded { rate, unit, wait: Duration::from_secs_f64(deficit / rate as f64) })
             }
             _ => Ok(()),
         };

@@ -46,15 +46,15 @@ pub struct Tls {
     /// The CAs that sign the certificates of nodes and users.
     pub ca: Option<PathBuf>,
     /// Whether the client port and the HTTP port require TLS.
-    pub clients: Option<Demand>,
+    pub clients: Option<TlsMode>,
     /// Whether connections from and to other nodes require TLS.
-    pub peers: Option<Demand>,
+    pub peers: Option<TlsMode>,
 }
 
 /// The value of `tls.clients` or `tls.peers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Demand {
+pub enum TlsMode {
     /// Only TLS. This is the default.
     Require,
     /// TLS and plain text, during a changeover.
@@ -63,8 +63,8 @@ pub enum Demand {
 
 impl Tls {
     pub(crate) fn is_required(&self, port: Port) -> bool {
-        let demand = if port == Port::Peer { self.peers } else { self.clients };
-        self.cert.is_some() && demand != Some(Demand::Accept)
+        let mode = if port == Port::Peer { self.peers } else { self.clients };
+        self.cert.is_some() && mode != Some(TlsMode::Accept)
     }
 
     /// Loads the TLS files. `None` if the node has no TLS.

@@ -1,11 +1,11 @@
 //! What the gRPC and HTTP handlers send to the event loop, and the channels on which they wait for its replies.
 
 use crate::format::fault::Fault;
-use crate::format::token::Seals;
-use crate::net::{Held, Unread};
+use crate::format::token::TokenSigner;
+use crate::net::{Reservation, Unread};
 use crate::observe::trace::Parent;
 use mks_logic::model::id::PartitionId;
-use mks_logic::node::{ScrubFigures, SyncFigures};
+use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request::Request;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub enum Waiter {
         /// The client's id for the operation.
         id: u64,
         /// Signs the causal contexts in the reply.
-        seals: Seals,
+        signer: TokenSigner,
         /// Tracks the memory of the responses that the client has not read.
         unread: Arc<Unread>,
         /// The session's outbox. The session's window limits its length.
@@ -35,9 +35,9 @@ pub struct SessionReply {
     /// The client's id for the operation.
     pub id: u64,
     /// Signs the causal contexts in the reply.
-    pub seals: Seals,
+    pub signer: TokenSigner,
     /// The reply with its memory reservation, or a fault if no memory was available.
-    pub reply: Result<(Reply, Held), Fault>,
+    pub reply: Result<(Reply, Reservation), Fault>,
 }
 
 impl Waiter {
@@ -45,9 +45,9 @@ impl Waiter {
     pub fn answer(self, reply: Reply) {
         match self {
             Self::One(sender) => drop(sender.send(reply)),
-            Self::Session { id, seals, unread, replies } => {
+            Self::Session { id, signer, unread, replies } => {
                 let reply = unread.hold(&reply).map(|held| (reply, held));
-                drop(replies.send(SessionReply { id, seals, reply }));
+                drop(replies.send(SessionReply { id, signer, reply }));
             }
         }
     }
@@ -69,7 +69,7 @@ pub struct RepairCall {
     pub partition: Option<PartitionId>,
     /// Receives the statistics from before the repair, once it has started. `demanded` is the number of pending
     /// comparisons.
-    pub started: oneshot::Sender<SyncFigures>,
+    pub started: oneshot::Sender<SyncStats>,
 }
 
 /// An operator's request to scrub this node's disk immediately.
@@ -79,7 +79,7 @@ pub struct ScrubCall {
     pub partition: Option<PartitionId>,
     /// Receives the statistics from before the scrub, once it has started. `demanded` is the number of partitions to
     /// check.
-    pub started: oneshot::Sender<ScrubFigures>,
+    pub started: oneshot::Sender<ScrubStats>,
 }
 
 /// An operator's request for the event loop.

@@ -2,21 +2,21 @@
 
 use crate::cluster::epoch_log::EpochLog;
 use crate::cluster::plugins::Plugins;
-use crate::format::token::{Seals, Tokens};
-use crate::net::Intake;
+use crate::format::token::{TokenSigner, Tokens};
+use crate::net::BufferBudget;
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Tracer};
 use crate::os::lifecycle::Lifecycle;
 use crate::security::Security;
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
-use crate::service::pace::Scans;
-use crate::service::view::PumpView;
+use crate::service::pace::StreamLimits;
+use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Copies, State};
 use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::model::limits::Limits;
-use mks_logic::node::{ScrubFigures, SyncFigures};
+use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
@@ -58,15 +58,15 @@ pub struct Handle {
     /// The origins of web pages that may write, in addition to the node's own origin.
     pub http_origins: Arc<Vec<String>>,
     /// Limits the number and the read rate of scans and watches.
-    pub scans: Arc<Scans>,
+    pub scans: Arc<StreamLimits>,
     /// Limits the memory of partly received requests, and of responses that clients have not read.
-    pub intake: Arc<Intake>,
+    pub buffer_budget: Arc<BufferBudget>,
     /// Accepts proposals to change the cluster's configuration, and reports the current leader.
     pub epoch_log: Arc<dyn EpochLog>,
     /// The latest cluster state from the epoch log.
     pub state: Arc<ArcSwap<State>>,
     /// The status snapshot that the event loop publishes a few times per second.
-    pub view: Arc<ArcSwap<PumpView>>,
+    pub view: Arc<ArcSwap<NodeView>>,
     pub site: Arc<Site>,
     /// Fetches the status reports of other nodes.
     pub reports: Arc<dyn Reports>,
@@ -96,8 +96,8 @@ impl std::fmt::Debug for Handle {
 impl Handle {
     /// Returns the signer that turns the causal contexts in the reply to `request` into tokens.
     #[must_use]
-    pub fn seals(&self, request: &Request) -> Seals {
-        Seals::of(&self.tokens, &self.state.load(), request)
+    pub fn signer(&self, request: &Request) -> TokenSigner {
+        TokenSigner::of(&self.tokens, &self.state.load(), request)
     }
 
     /// Sends a request to the event loop and waits for the reply, which arrives within the request's deadline.
@@ -112,13 +112,13 @@ impl Handle {
     /// Like [`Self::call`], with an explicit parent span.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
         let (sender, receiver) = oneshot::channel();
-        let cut_off = self.cut_off(&request);
+        let shutdown_error = self.shutdown_error(&request);
         self.submit(Call { request, waiter: Waiter::One(sender), trace });
-        receiver.await.unwrap_or(Err(cut_off))
+        receiver.await.unwrap_or(Err(shutdown_error))
     }
 
     /// The error for a request that the event loop accepted but did not answer before it exited.
-    fn cut_off(&self, request: &Request) -> OpError {
+    fn shutdown_error(&self, request: &Request) -> OpError {
         if request.operation.reads() {
             return OpError::Busy { operations: 0 };
         }
@@ -135,7 +135,7 @@ impl Handle {
         if let Some((joined, expected)) = self.state.load().forming() {
             return call.waiter.answer(Err(OpError::Forming { joined, expected }));
         }
-        if !self.lifecycle.runs() {
+        if !self.lifecycle.is_running() {
             return call.waiter.answer(Err(OpError::NotAdmitted));
         }
         if let Err(refused) = self.calls.try_send(call) {
@@ -146,18 +146,18 @@ impl Handle {
 
     /// Starts anti-entropy with every other owner, and returns the statistics described at [`RepairCall::started`].
     /// Returns `None` if the operator queue is full or the node is stopping.
-    pub async fn repair(&self, partition: Option<PartitionId>) -> Option<SyncFigures> {
-        let (started, figures) = oneshot::channel();
+    pub async fn repair(&self, partition: Option<PartitionId>) -> Option<SyncStats> {
+        let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Repair(RepairCall { partition, started })).ok()?;
-        figures.await.ok()
+        stats.await.ok()
     }
 
     /// Starts a scrub of this node's records, and returns the statistics described at [`ScrubCall::started`]. Returns
     /// `None` if the operator queue is full or the node is stopping.
-    pub async fn scrub(&self, partition: Option<PartitionId>) -> Option<ScrubFigures> {
-        let (started, figures) = oneshot::channel();
+    pub async fn scrub(&self, partition: Option<PartitionId>) -> Option<ScrubStats> {
+        let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Scrub(ScrubCall { partition, started })).ok()?;
-        figures.await.ok()
+        stats.await.ok()
     }
 
     /// The storage engine's statistics. All are zero until the store is open.

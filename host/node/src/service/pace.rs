@@ -11,83 +11,83 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// The limits that all scans and watches of a node share.
 #[derive(Debug)]
-pub struct Scans {
-    places: Places,
-    places_max: usize,
-    watched: Places,
-    pace: Pace,
+pub struct StreamLimits {
+    slots: Slots,
+    slots_max: usize,
+    watched: Slots,
+    throttle: Throttle,
 }
 
 #[derive(Debug)]
-struct Places {
+struct Slots {
     free: Arc<Semaphore>,
     refused: Arc<Notify>,
 }
 
-impl Places {
+impl Slots {
     fn new(count: usize) -> Self {
         Self { free: Arc::new(Semaphore::new(count)), refused: Arc::default() }
     }
 
-    fn take(&self, count: u32) -> Option<Place> {
+    fn take(&self, count: u32) -> Option<Slot> {
         let taken = Arc::clone(&self.free).try_acquire_many_owned(count).inspect_err(|_| self.refused.notify_waiters());
-        Some(Place { _taken: taken.ok()?, refused: Arc::clone(&self.refused) })
+        Some(Slot { _taken: taken.ok()?, refused: Arc::clone(&self.refused) })
     }
 }
 
 /// The admission of one scan or watch. Dropping the slot releases it.
 #[derive(Debug)]
-pub struct Place {
+pub struct Slot {
     _taken: OwnedSemaphorePermit,
     refused: Arc<Notify>,
 }
 
-impl Place {
+impl Slot {
     /// Completes the next time that a client is rejected because no slot is free.
-    pub(crate) async fn wanted(&self) {
+    pub(crate) async fn contended(&self) {
         self.refused.notified().await;
     }
 }
 
-impl Scans {
+impl StreamLimits {
     #[must_use]
     pub fn new(limits: &Limits) -> Arc<Self> {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
-        let (places, watched) = (Places::new(limits.scans_max), Places::new(limits.watched_partitions_max));
-        Arc::new(Self { places, places_max: limits.scans_max, watched, pace: Pace::new(rate) })
+        let (slots, watched) = (Slots::new(limits.scans_max), Slots::new(limits.watched_partitions_max));
+        Arc::new(Self { slots, slots_max: limits.scans_max, watched, throttle: Throttle::new(rate) })
     }
 
     /// Acquires a slot for a scan.
     ///
     /// # Errors
     /// The total number of slots, if all are taken.
-    pub fn enter(&self) -> Result<Place, usize> {
-        self.places.take(1).ok_or(self.places_max)
+    pub fn enter(&self) -> Result<Slot, usize> {
+        self.slots.take(1).ok_or(self.slots_max)
     }
 
     /// Acquires a slot for a watch of `partitions` partitions. `None` if that would exceed the limit of watched
     /// partitions.
     #[must_use]
-    pub fn watch(&self, partitions: u32) -> Option<Place> {
+    pub fn watch(&self, partitions: u32) -> Option<Slot> {
         self.watched.take(partitions)
     }
 
     /// The throttle that all scans and all replays for watches share.
     #[must_use]
-    pub const fn pace(&self) -> &Pace {
-        &self.pace
+    pub const fn throttle(&self) -> &Throttle {
+        &self.throttle
     }
 }
 
 /// Limits a read rate, in bytes per second.
 #[derive(Debug)]
-pub struct Pace {
+pub struct Throttle {
     rate: Option<u64>,
     /// The time at which the bytes read so far are within the rate.
     due: Mutex<Instant>,
 }
 
-impl Pace {
+impl Throttle {
     /// A `rate` of `None` means unlimited.
     #[must_use]
     pub fn new(rate: Option<u64>) -> Self {
@@ -115,18 +115,18 @@ mod tests {
 
     #[test]
     fn scans_share_the_rate_of_their_node() {
-        let (pace, begun) = (Pace::new(Some(1_000)), Instant::now() + Duration::from_secs(1));
-        let due = (0..20).map(|_| pace.due(begun, 500)).last().flatten();
+        let (throttle, begun) = (Throttle::new(Some(1_000)), Instant::now() + Duration::from_secs(1));
+        let due = (0..20).map(|_| throttle.due(begun, 500)).last().flatten();
         assert_eq!(due, Some(begun + Duration::from_secs(10)));
-        assert_eq!(Pace::new(None).due(begun, u64::MAX), None);
+        assert_eq!(Throttle::new(None).due(begun, u64::MAX), None);
     }
 
     #[test]
     fn a_slot_is_released_when_its_scan_ends() {
-        let scans = Scans::new(&Limits { scans_max: 1, ..Limits::default() });
-        let place = scans.enter().expect("the first scan gets a slot");
+        let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
+        let slot = scans.enter().expect("the first scan gets a slot");
         assert_eq!(scans.enter().err(), Some(1));
-        drop(place);
+        drop(slot);
         assert!(scans.enter().is_ok());
     }
 }

@@ -7,15 +7,15 @@ mod plugins;
 mod quorums;
 mod ready;
 mod waits;
-mod seals;
+mod gc;
 mod diagnosis;
 mod gauges;
 
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
+pub use gc::gc_waits;
 pub use plugins::disputed;
 pub use ready::not_ready;
-pub use seals::seal_waits;
 pub use waits::waits;
 
 use crate::format::warning::Warning;
@@ -36,7 +36,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(disk::warnings(handle));
     warnings.extend(memory::warning(handle));
     warnings.extend(waits(handle, &state));
-    warnings.extend(seals::stuck(handle, &state));
+    warnings.extend(gc::stuck(handle, &state));
     warnings.sort_by_key(|warning| Reverse(warning.severity));
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }

@@ -1,10 +1,10 @@
 //! What scans and watches share: retries of reads, and delivery with backpressure.
 
 use crate::format::fault::{Fault, Reason, Retry};
-use crate::net::{Held, Stopping, Unread};
+use crate::net::{Reservation, Stopping, Unread};
 use crate::security::Caller;
 use crate::service::handle::Handle;
-use crate::service::pace::Place;
+use crate::service::pace::Slot;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use mks_logic::protocol::answer::Answer;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream is closed if its client reads nothing for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// If a client has read nothing for this long, its stream is closed as soon as another client finds no free slot.
@@ -39,18 +39,18 @@ pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
 /// Awaits the read of a page, and releases `reservation` if the read is slow. The caller then resizes the reservation
 /// to fit the page.
-pub(crate) async fn read_into<T>(room: &mut Held, read: impl Future<Output = T>) -> T {
+pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
         return page;
     }
-    room.resize(0);
+    reservation.resize(0);
     read.await
 }
 
 /// How long a failed read is retried.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Patience {
+pub(crate) enum RetryLimit {
     /// For this long after the first failure.
     AfterFailure(Duration),
     /// Until the client's deadline.
@@ -58,11 +58,11 @@ pub(crate) enum Patience {
 }
 
 /// Sends a read, and retries it while owners are busy or down, or its partition is moving.
-pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience: Patience) -> Result<Answer, Fault> {
+pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit: RetryLimit) -> Result<Answer, Fault> {
     let mut gives_up_at = None;
     loop {
         let mut request = request.clone();
-        if let Patience::Until(deadline) = patience {
+        if let RetryLimit::Until(deadline) = limit {
             request.deadline_ms = Some((deadline.saturating_duration_since(Instant::now()).as_millis() as u64).max(1));
         }
         let fault = match handle.call(request).await {
@@ -75,15 +75,15 @@ pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience:
             Err(OpError::UnknownKeyspace(_)) => Fault::from(OpError::NoOwner),
             Err(error) => Fault::from(error),
         };
-        let passes = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);
-        let gives_up_at = *gives_up_at.get_or_insert_with(|| match patience {
-            Patience::AfterFailure(time) => Instant::now() + time,
-            Patience::Until(deadline) => deadline,
+        let is_transient = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);
+        let gives_up_at = *gives_up_at.get_or_insert_with(|| match limit {
+            RetryLimit::AfterFailure(time) => Instant::now() + time,
+            RetryLimit::Until(deadline) => deadline,
         });
-        if !passes || Instant::now() + AGAIN >= gives_up_at {
+        if !is_transient || Instant::now() + RETRY_PAUSE >= gives_up_at {
             return Err(fault);
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -91,15 +91,15 @@ pub(crate) async fn call_patiently(handle: &Handle, request: &Request, patience:
 /// that is cut short always ends with an error, so that the client can't mistake it for complete.
 pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
-    place: Place,
+    slot: Slot,
     stopping: Stopping,
 ) -> Parts<T> {
-    deliver_within(parts, place, stopping.wait(), (YIELD_AFTER, READ_TIMEOUT))
+    deliver_within(parts, slot, stopping.wait(), (YIELD_AFTER, READ_TIMEOUT))
 }
 
 fn deliver_within<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
-    place: Place,
+    slot: Slot,
     stops: impl Future<Output = ()> + Send + 'static,
     (yield_after, read_timeout): (Duration, Duration),
 ) -> Parts<T> {
@@ -112,7 +112,7 @@ fn deliver_within<T: Send + 'static>(
                 let since = Instant::now();
                 let must_yield = async {
                     sleep(yield_after).await;
-                    place.wanted().await;
+                    slot.contended().await;
                 };
                 tokio::select! {
                     biased;
@@ -129,7 +129,7 @@ fn deliver_within<T: Send + 'static>(
             () = stops => Err(cut("this node is stopping")),
             () = sender.closed() => Ok(()),
         };
-        drop(place);
+        drop(slot);
         if let Err(fault) = ended {
             drop(sender.send(Err(fault)).await);
         }
@@ -140,7 +140,7 @@ fn deliver_within<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::pace::Scans;
+    use crate::service::pace::StreamLimits;
     use mks_logic::model::limits::Limits;
 
     #[tokio::test]
@@ -148,7 +148,7 @@ mod tests {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
         // First the read timeout expires. Then another client requests the slot.
         for times in [(never, soon), (soon, never)] {
-            let scans = Scans::new(&Limits { scans_max: 1, ..Limits::default() });
+            let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);
             let stream = deliver_within(parts, scans.enter().unwrap(), std::future::pending(), times);
             while scans.enter().is_err() {

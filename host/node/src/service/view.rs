@@ -1,7 +1,7 @@
 //! The snapshot of its state that the event loop publishes for status pages and metrics.
 
 use mks_logic::model::id::{Incarnation, Key, NodeId};
-use mks_logic::node::{DiskFault, ScrubFigures, Sealing, SyncFigures};
+use mks_logic::node::{DiskFault, GcProgress, ScrubStats, SyncStats};
 use mks_logic::protocol::job::HintCount;
 use mks_logic::replica::moves::Moving;
 use tokio::time::Instant;
@@ -19,14 +19,14 @@ pub struct PeerView {
     /// The peer's wall clock minus this node's, measured when the peer's latest frame arrived.
     pub clock_offset_ms: i64,
     /// The hints that this node holds for the peer.
-    pub owed: HintCount,
+    pub pending: HintCount,
     /// The number of shared partitions that need anti-entropy, because writes were missed and no hint covers them.
     pub needs_sync: u32,
 }
 
 /// A snapshot of the node's status, which the event loop publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PumpView {
+pub struct NodeView {
     /// This node's incarnation. Zero until the epoch log has granted one.
     pub incarnation: Incarnation,
     /// Whether this node has received another member's clock, or is the only member.
@@ -41,14 +41,14 @@ pub struct PumpView {
     /// The number of operations that this node is coordinating.
     pub operations: u64,
     /// Anti-entropy statistics.
-    pub sync: SyncFigures,
+    pub sync: SyncStats,
     /// Keys whose replicas still differ after repeated anti-entropy.
     pub disputed: Vec<Key>,
     pub scrub: ScrubView,
     /// Partitions that are moving to or from this node.
     pub moves: Vec<Moving>,
     /// This node's progress in tombstone GC.
-    pub sealing: Option<Sealing>,
+    pub gc: Option<GcProgress>,
     /// The ring change that is in progress.
     pub change: Option<ChangeView>,
 }
@@ -67,7 +67,7 @@ pub struct ChangeView {
 /// The results of scrubbing this node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScrubView {
-    pub figures: ScrubFigures,
+    pub stats: ScrubStats,
     /// The most recent cases of silent corruption, oldest first.
     pub faults: Vec<DiskFault>,
 }

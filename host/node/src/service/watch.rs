@@ -2,10 +2,10 @@
 
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
-use crate::format::token::Seals;
-use crate::net::{Held, Unread};
+use crate::format::token::TokenSigner;
+use crate::net::{Reservation, Unread};
 use crate::service::handle::Handle;
-use crate::service::stream::{Parts, Patience, Reader, call_patiently, deliver, read_into};
+use crate::service::stream::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until};
 /// The deadline of a poll. An owner without changes answers after half of it.
 const POLL_MS: u64 = 10_000;
 /// How long a poll is retried. After that the watch ends, so that its client tries another node.
-const PATIENCE: Patience = Patience::AfterFailure(Duration::from_secs(10));
+const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(10));
 
 /// One message for the client. It becomes a `WatchResponse` of kv.proto.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Notice {
     pub partition: PartitionId,
     pub changes: Vec<Listed>,
     /// Turns the causal contexts of the changes into tokens.
-    pub seals: Seals,
+    pub signer: TokenSigner,
     /// The token that resumes the watch after this message. If empty, the previous token remains valid.
     pub token: Bytes,
     /// Copied from [`Polled::reset`].
@@ -42,7 +42,7 @@ pub struct Notice {
     /// All cursors are live: see [`subscription::Notice::live`].
     pub live: bool,
     /// The memory reservation for `changes`.
-    pub(crate) _room: Option<Held>,
+    pub(crate) _reservation: Option<Reservation>,
 }
 
 /// Starts a watch. `polls` holds the first poll for each partition.
@@ -52,7 +52,7 @@ pub struct Notice {
 pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
     let Reader { caller, unread, stopping } = reader;
     let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
-    let place = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
+    let slot = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(
             "the clients of this node would watch more than {max} partitions (limits.watched_partitions_max); the \
@@ -68,11 +68,11 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
         unread,
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
-    Ok(caller.guard(reads, deliver(notices, place, stopping), |notice| &notice.changes))
+    Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
 /// The index of a poll in [`Subscription::polls`], its result, and the memory reservation for its changes.
-type Answered = Result<(usize, Polled, Option<Held>), Fault>;
+type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
     handle: Arc<Handle>,
@@ -87,29 +87,29 @@ impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
         // The future outlives each loop iteration, so that the watch keeps its position in the queue for memory.
-        let mut turn = pin!(unread.reserve_page());
+        let mut next_page = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
                 && self.subscription.can_read()
-                && let Some(room) = unread.reserve_spare_page()
+                && let Some(reservation) = unread.reserve_spare_page()
             {
-                self.read_next(room);
+                self.read_next(reservation);
             }
             let wake_us = self.subscription.next_wake();
             tokio::select! {
                 biased;
-                room = &mut turn, if self.subscription.reads() == 0 && self.subscription.can_read() => {
-                    turn.set(unread.reserve_page());
-                    self.read_next(room);
+                reservation = &mut next_page, if self.subscription.reads() == 0 && self.subscription.can_read() => {
+                    next_page.set(unread.reserve_page());
+                    self.read_next(reservation);
                 }
                 answered = self.running.next(), if !self.running.is_empty() => {
-                    let (at, polled, room) = answered.ok_or_else(Fault::wrong_answer)??;
+                    let (at, polled, reservation) = answered.ok_or_else(Fault::wrong_answer)??;
                     let notice = self.subscription.answered(self.now_us(), at, polled);
                     if self.subscription.polls()[at].waits {
                         self.send(at, None);
                     }
                     if let Some(notice) = notice {
-                        return Ok(self.with_tokens(notice, room));
+                        return Ok(self.with_tokens(notice, reservation));
                     }
                 }
                 () = sleep_until(self.began + Duration::from_micros(wake_us.unwrap_or(0))), if wake_us.is_some() => {
@@ -125,9 +125,9 @@ impl Watch {
         self.began.elapsed().as_micros() as u64
     }
 
-    fn read_next(&mut self, room: Held) {
+    fn read_next(&mut self, reservation: Reservation) {
         if let Some(at) = self.subscription.next_read() {
-            self.send(at, Some(room));
+            self.send(at, Some(reservation));
         }
     }
 
@@ -137,30 +137,38 @@ impl Watch {
     }
 
     /// Sends the poll at index `at`. Only a poll that reads changes needs a `reservation`.
-    fn send(&self, at: usize, mut room: Option<Held>) {
+    fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
-            let call = call_patiently(&handle, &request, PATIENCE);
-            let answer = match &mut room {
-                Some(room) => read_into(room, Box::pin(call)).await,
+            let call = call_with_retries(&handle, &request, RETRY_LIMIT);
+            let answer = match &mut reservation {
+                Some(reservation) => read_into(reservation, Box::pin(call)).await,
                 None => call.await,
             };
             let Answer::Polled(polled) = answer? else { return Err(Fault::wrong_answer()) };
-            if let Some(room) = &mut room {
-                room.resize(polled.changes.iter().map(Listed::bytes).sum());
+            if let Some(reservation) = &mut reservation {
+                reservation.resize(polled.changes.iter().map(Listed::bytes).sum());
             }
             if polled.replayed_bytes > 0 {
-                handle.scans.pace().read(polled.replayed_bytes).await;
+                handle.scans.throttle().read(polled.replayed_bytes).await;
             }
-            Ok((at, *polled, room))
+            Ok((at, *polled, reservation))
         }));
     }
 
     /// Encodes the resume token of a notice, and adds the signer of its causal contexts.
-    fn with_tokens(&self, notice: subscription::Notice, room: Option<Held>) -> Notice {
+    fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
         let cluster = self.handle.state.load().cluster;
-        let token = if has_token { cursor::seal_watch(cluster, self.subscription.polls()) } else { Bytes::new() };
-        Notice { partition, changes, seals: self.handle.seals(&self.request(poll)), token, reset, live, _room: room }
+        let token = if has_token { cursor::encode_watch(cluster, self.subscription.polls()) } else { Bytes::new() };
+        Notice {
+            partition,
+            changes,
+            signer: self.handle.signer(&self.request(poll)),
+            token,
+            reset,
+            live,
+            _reservation: reservation,
+        }
     }
 }

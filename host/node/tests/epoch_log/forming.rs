@@ -4,7 +4,7 @@ use super::net::{Cluster, address, memory, wait};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks::cluster::epoch_log::{EpochLog, Kind, Options, RaftLog, ServeError, StartError, Wire, WireError};
-use mks_logic::cluster::{Addresses, Standing};
+use mks_logic::cluster::{Addresses, MemberState};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,7 +18,7 @@ async fn a_cluster_forms_in_whatever_order_its_nodes_start() {
             cluster.start(node).await;
             sleep(Duration::from_millis(apart_ms)).await;
         }
-        let state = cluster.settled().await;
+        let state = cluster.converged().await;
         assert_eq!(state.ring.as_ref().unwrap().width(), 3, "{order:?}");
         assert!(state.keyspace("default").is_some());
         assert!(state.members.values().all(|member| member.incarnation == Incarnation(1)));
@@ -32,7 +32,7 @@ async fn five_nodes_started_at_once_form_one_cluster_with_five_voters() {
     for node in [4, 2, 5, 1, 3] {
         cluster.start(node).await;
     }
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     assert_eq!(state.ring.as_ref().unwrap().width(), 5);
     wait("all five vote", || (cluster.logs[&3].status().voters.len() == 5).then_some(())).await;
 }
@@ -44,17 +44,17 @@ async fn with_auto_accept_a_joining_node_gets_partitions_without_an_operator() {
         cluster.auto_accept = auto_accept;
         for node in 1..=4 {
             if node == 4 {
-                cluster.settled().await;
+                cluster.converged().await;
             }
             cluster.start(node).await;
         }
         if auto_accept {
             let state = wait("a change begins", || cluster.state(2).change.is_some().then(|| cluster.state(2))).await;
             assert!(state.change.as_ref().unwrap().next.owned_by(NodeId(4), 5) > 0);
-            assert_eq!(state.members[&NodeId(4)].standing, Standing::Up);
+            assert_eq!(state.members[&NodeId(4)].state, MemberState::Up);
         } else {
-            let state = cluster.settled().await;
-            assert_eq!((state.members[&NodeId(4)].standing, state.asked), (Standing::Joining, 0));
+            let state = cluster.converged().await;
+            assert_eq!((state.members[&NodeId(4)].state, state.requested_changes), (MemberState::Joining, 0));
         }
     }
 }
@@ -63,7 +63,7 @@ async fn with_auto_accept_a_joining_node_gets_partitions_without_an_operator() {
 async fn a_cluster_of_one_forms() {
     let mut cluster = Cluster::new(1);
     cluster.start(1).await;
-    assert_eq!(cluster.settled().await.keyspace("default").unwrap().1.n, 1);
+    assert_eq!(cluster.converged().await.keyspace("default").unwrap().1.n, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -72,7 +72,7 @@ async fn a_cluster_comes_back_when_all_its_nodes_restart() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    let before = cluster.settled().await;
+    let before = cluster.converged().await;
     for round in 2..=3 {
         for node in 1..=3 {
             cluster.kill(node).await;
@@ -81,7 +81,7 @@ async fn a_cluster_comes_back_when_all_its_nodes_restart() {
             cluster.start(node).await;
             assert_eq!(cluster.state(node).cluster, before.cluster, "the cluster id is read from disk");
         }
-        let state = cluster.settled().await;
+        let state = cluster.converged().await;
         assert_eq!((state.cluster, &state.ring), (before.cluster, &before.ring));
         assert!(state.members.values().all(|member| member.incarnation == Incarnation(round)));
     }
@@ -100,7 +100,7 @@ async fn a_bootstrap_node_that_crashes_while_the_cluster_forms_resumes() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    assert_eq!(cluster.settled().await.members.len(), 3);
+    assert_eq!(cluster.converged().await.members.len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,9 +109,9 @@ async fn a_node_that_joins_later_gets_the_whole_state_and_owns_nothing() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    let formed = cluster.settled().await;
+    let formed = cluster.converged().await;
     cluster.start(4).await;
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     assert_eq!(state.ring, formed.ring);
     assert!(state.epoch > formed.epoch);
     assert_eq!(state.ring.as_ref().unwrap().owned_by(NodeId(4), 5), 0);
@@ -132,12 +132,12 @@ async fn a_bootstrap_node_that_lost_its_disk_does_not_create_a_second_cluster() 
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     cluster.kill(1).await;
     let mut options = cluster.options(1);
     options.store = memory();
     let refused = cluster.start_with(1, options).await;
-    let expected = StartError::AlreadyFounded { address: address(2), cluster: state.cluster };
+    let expected = StartError::ClusterExists { address: address(2), cluster: state.cluster };
     assert_eq!(refused, Err(expected));
 }
 
@@ -152,7 +152,7 @@ async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer
     cluster.start(3).await;
     let founder = founding.await.unwrap().expect("there was no cluster");
     cluster.listen(1, address(1), founder);
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     for node in 1..=3 {
         cluster.kill(node).await;
     }
@@ -162,7 +162,7 @@ async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer
     sleep(Duration::from_millis(800)).await;
     cluster.start(3).await;
     let refused = again.await.unwrap().map(drop);
-    assert_eq!(refused, Err(StartError::AlreadyFounded { address: address(3), cluster: state.cluster }));
+    assert_eq!(refused, Err(StartError::ClusterExists { address: address(3), cluster: state.cluster }));
 }
 
 /// The addresses of a node on the host `name`.
@@ -177,7 +177,7 @@ async fn stopped() -> Cluster {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     for node in 1..=3 {
         cluster.kill(node).await;
     }
@@ -198,7 +198,7 @@ async fn nodes_that_all_come_back_at_other_addresses_find_each_other() {
     for (node, join) in [(1, &["moved2", "moved3"][..]), (2, &["moved1"]), (3, &["moved1"])] {
         move_to(&mut cluster, node, at(&format!("moved{node}")), join).await;
     }
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     assert!(state.members.iter().all(|(id, member)| member.addresses == at(&format!("moved{id}", id = id.0))));
 }
 
@@ -209,7 +209,7 @@ async fn nodes_whose_addresses_were_rotated_find_each_other() {
     for (node, now) in [(1, "node2"), (2, "node3"), (3, "node1")] {
         move_to(&mut cluster, node, at(now), &["node1"]).await;
     }
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     let now: Vec<_> = state.members.values().map(|member| member.addresses.clone()).collect();
     assert_eq!(now, [at("node2"), at("node3"), at("node1")]);
 }
@@ -220,21 +220,21 @@ async fn two_nodes_that_exchange_addresses_are_members_again() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     cluster.kill(2).await;
     cluster.kill(3).await;
     move_to(&mut cluster, 2, at("node3"), &["node1"]).await;
     move_to(&mut cluster, 3, at("node2"), &["node1"]).await;
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     let now: Vec<_> = state.members.values().map(|member| member.addresses.clone()).collect();
     assert_eq!(now, [at("node1"), at("node3"), at("node2")]);
 }
 
 /// A transport that records each call instead of sending it, and returns a timeout.
 #[derive(Default)]
-struct Unsent(Mutex<Vec<(String, Kind, Bytes)>>);
+struct RecordingWire(Mutex<Vec<(String, Kind, Bytes)>>);
 
-impl Wire for Unsent {
+impl Wire for RecordingWire {
     fn call<'a>(
         &'a self,
         to: &'a str,
@@ -254,13 +254,13 @@ async fn a_node_refuses_raft_messages_for_the_former_owner_of_its_address() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     cluster.kill(1).await;
-    let unsent = Arc::<Unsent>::default();
-    let options = Options { wire: unsent.clone(), ..cluster.options(1) };
+    let recorder = Arc::<RecordingWire>::default();
+    let options = Options { wire: recorder.clone(), ..cluster.options(1) };
     cluster.start_with(1, options).await.unwrap();
     let raft = |(to, kind, _): &&(String, Kind, Bytes)| *to == address(3) && matches!(kind, Kind::Vote | Kind::Append);
-    let (_, kind, body) = wait("a message", || unsent.0.lock().unwrap().iter().find(raft).cloned()).await;
+    let (_, kind, body) = wait("a message", || recorder.0.lock().unwrap().iter().find(raft).cloned()).await;
     cluster.logs[&3].serve("test", kind as u32, body.clone()).await.expect("the message is for node 3");
     let refused = cluster.logs[&2].serve("test", kind as u32, body).await;
     assert_eq!(refused, Err(ServeError::OtherNode { ours: NodeId(2), theirs: NodeId(3) }));
@@ -281,14 +281,17 @@ async fn a_bootstrap_node_with_another_cluster_key_creates_no_cluster() {
     let mut options = cluster.options(1);
     options.wire = Arc::new(OtherKey);
     let refused = cluster.start_with(1, options).await;
-    assert_eq!(refused, Err(StartError::NotTold { address: address(2), reason: "the cluster key differs".to_owned() }));
+    assert_eq!(
+        refused,
+        Err(StartError::SeedRefused { address: address(2), reason: "the cluster key differs".to_owned() })
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_directory_belongs_to_one_node() {
     let mut cluster = Cluster::new(1);
     cluster.start(1).await;
-    cluster.settled().await;
+    cluster.converged().await;
     cluster.kill(1).await;
     let mut options = cluster.options(2);
     options.store = cluster.store(1);

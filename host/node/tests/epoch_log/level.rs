@@ -13,7 +13,7 @@ async fn a_new_cluster_has_its_level_before_it_serves() {
     let mut state = cluster.logs[&1].watch();
     let formed = state.wait_for(|state| state.ring.is_some()).await.unwrap().clone();
     assert_eq!(formed.level, LEVEL);
-    cluster.settled().await;
+    cluster.converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,13 +23,13 @@ async fn the_level_rises_when_the_last_member_is_upgraded_and_older_releases_are
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    assert_eq!(cluster.settled().await.level, 0);
+    assert_eq!(cluster.converged().await.level, 0);
     for node in [2, 3] {
         assert_eq!(cluster.state(1).level, 0, "n3 runs an older release");
         cluster.kill(node).await;
         cluster.old.remove(&node);
         cluster.start(node).await;
-        cluster.settled().await;
+        cluster.converged().await;
     }
     wait("all nodes reach the level", || (1..=3).all(|node| cluster.state(node).level == LEVEL).then_some(())).await;
 

@@ -1,8 +1,8 @@
 //! Tests the epoch log of a formed cluster: proposals, elections, isolated nodes and snapshots.
 
-use super::net::{Cluster, create, insist, wait};
+use super::net::{Cluster, create, propose_with_retry, wait};
 use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError};
-use mks_logic::cluster::{Applied, Entry, Refusal, Standing, Wish};
+use mks_logic::cluster::{Applied, ChangeRequest, Entry, MemberState, Refusal};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,7 +12,7 @@ async fn three() -> Cluster {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     wait("all three vote", || (cluster.logs[&1].status().voters.len() == 3).then_some(())).await;
     cluster
 }
@@ -28,7 +28,7 @@ async fn every_node_can_propose_and_sees_its_own_entry_applied() {
         let again = cluster.logs[&node].propose(create(&name)).await;
         assert_eq!(again, Err(ProposeError::Refused(Refusal::KeyspaceExists(name))));
     }
-    cluster.settled().await;
+    cluster.converged().await;
 }
 
 /// Raft resends the same entries after each heartbeat interval. If that cancelled the transfer, a large entry would
@@ -36,25 +36,25 @@ async fn every_node_can_propose_and_sees_its_own_entry_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_take_longer_than_a_heartbeat_arrive() {
     let cluster = three().await;
-    cluster.net.entries_take_ms.store(350, Ordering::Relaxed);
+    cluster.net.entry_delay_ms.store(350, Ordering::Relaxed);
     for name in ["one", "two"] {
-        insist(&cluster.logs[&1], create(&format!("{name}-{}", "long".repeat(15)))).await;
+        propose_with_retry(&cluster.logs[&1], create(&format!("{name}-{}", "long".repeat(15)))).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_takes_over_and_the_old_one_comes_back() {
     let mut cluster = three().await;
     let old = wait("a leader", || cluster.leader()).await;
-    insist(&cluster.logs[&old], create("before")).await;
+    propose_with_retry(&cluster.logs[&old], create("before")).await;
     cluster.kill(old).await;
     let new = wait("another leader", || cluster.leader()).await;
     assert_ne!(new, old);
     let follower = (1..=3).find(|node| *node != old && *node != new).unwrap();
-    insist(&cluster.logs[&follower], create("meanwhile")).await;
+    propose_with_retry(&cluster.logs[&follower], create("meanwhile")).await;
     cluster.start(old).await;
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     assert!(state.keyspace("before").is_some() && state.keyspace("meanwhile").is_some());
     assert_eq!(state.members[&NodeId(old)].incarnation.0, 2, "the old leader started twice");
 }
@@ -63,16 +63,16 @@ async fn a_new_leader_takes_over_and_the_old_one_comes_back() {
 async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let mut cluster = three().await;
     cluster.start(4).await;
-    cluster.settled().await;
+    cluster.converged().await;
     let follows = |cluster: &Cluster| cluster.logs[&1].status().learners.contains(&NodeId(4));
     wait("node 4 follows", || follows(&cluster).then_some(())).await;
-    let leave = Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: false }, seen: None };
-    insist(&cluster.logs[&2], leave.signed("test", 1)).await;
-    let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].standing == Standing::Leaving;
+    let leave = Entry::Change { request: ChangeRequest::Leave { node: NodeId(4), dead: false }, seen: None };
+    propose_with_retry(&cluster.logs[&2], leave.signed("test", 1)).await;
+    let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
     // A real node proposes `Left` after it has delivered its hints.
-    insist(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
+    propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
     assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");
     wait("Raft removes node 4", || (!follows(&cluster)).then_some(())).await;
@@ -103,8 +103,8 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
     assert_eq!(cluster.state(1), state, "also after a restart, with no other node running");
     cluster.start(2).await;
     wait("a majority is enough to admit node 1", || {
-        let opening = cluster.logs[&1].opening();
-        (cluster.state(1).members[&NodeId(1)].opening == opening).then_some(())
+        let boot_id = cluster.logs[&1].boot_id();
+        (cluster.state(1).members[&NodeId(1)].boot_id == boot_id).then_some(())
     })
     .await;
 }
@@ -117,10 +117,10 @@ async fn an_isolated_leader_commits_nothing_and_follows_later() {
     let lost = cluster.logs[&old].propose(create("lost")).await;
     assert!(matches!(lost, Err(ProposeError::Timeout | ProposeError::NoLeader { .. })), "{lost:?}");
     let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
-    insist(&cluster.logs[&others[0]], create("kept")).await;
+    propose_with_retry(&cluster.logs[&others[0]], create("kept")).await;
     assert!(cluster.state(old).keyspace("kept").is_none());
-    cluster.mend();
-    let state = cluster.settled().await;
+    cluster.heal();
+    let state = cluster.converged().await;
     assert!(state.keyspace("kept").is_some() && state.keyspace("lost").is_none());
 }
 
@@ -131,7 +131,7 @@ async fn the_leader_advances_the_epoch_after_each_period() {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    let start = cluster.settled().await.epoch;
+    let start = cluster.converged().await.epoch;
     wait("three epochs later on every node", || {
         (1..=3).all(|node| cluster.state(node).epoch.0 >= start.0 + 3).then_some(())
     })
@@ -151,10 +151,10 @@ async fn a_node_that_missed_more_than_the_log_keeps_gets_a_snapshot() {
             }
             create => create,
         };
-        insist(log, alter).await;
+        propose_with_retry(log, alter).await;
     }
     cluster.start(3).await;
     cluster.start(4).await;
-    let state = cluster.settled().await;
+    let state = cluster.converged().await;
     assert!(state.epoch.0 > 1_600 && state.keyspace("k2").is_some());
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// The timeout of every wait. No step of these tests takes nearly as long, even on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// An in-memory network: the epoch log at each address, and the addresses that are isolated.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(crate) struct Net {
     pub(crate) appends: AtomicU64,
     pub(crate) append_bytes: AtomicU64,
     /// The delay in milliseconds of appends that carry entries. It simulates large entries on a busy network.
-    pub(crate) entries_take_ms: AtomicU64,
+    pub(crate) entry_delay_ms: AtomicU64,
 }
 
 /// An append of more bytes than this carries entries; a heartbeat is smaller.
@@ -54,7 +54,7 @@ impl Wire for Link {
                 self.net.appends.fetch_add(1, Ordering::Relaxed);
                 self.net.append_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
                 if body.len() > ENTRY_BYTES {
-                    sleep(Duration::from_millis(self.net.entries_take_ms.load(Ordering::Relaxed))).await;
+                    sleep(Duration::from_millis(self.net.entry_delay_ms.load(Ordering::Relaxed))).await;
                 }
             }
             let log = self.net.listening.lock().unwrap().get(address).cloned().ok_or_else(gone)?;
@@ -156,7 +156,7 @@ impl Cluster {
         self.net.cut.lock().unwrap().insert(address(node));
     }
 
-    pub(crate) fn mend(&self) {
+    pub(crate) fn heal(&self) {
         self.net.cut.lock().unwrap().clear();
     }
 
@@ -171,18 +171,18 @@ impl Cluster {
 
     /// Waits until the cluster has formed, all running nodes have the same state, and each node's current boot id is
     /// admitted.
-    pub(crate) async fn settled(&self) -> Arc<State> {
-        self.settled_without(0).await
+    pub(crate) async fn converged(&self) -> Arc<State> {
+        self.converged_without(0).await
     }
 
     /// Waits like [`Self::converged`], but ignores the node `other`.
-    pub(crate) async fn settled_without(&self, other: u64) -> Arc<State> {
+    pub(crate) async fn converged_without(&self, other: u64) -> Arc<State> {
         wait("all nodes hold the same formed state", || {
             let logs = || self.logs.iter().filter(|(id, _)| **id != other);
             let states: Vec<Arc<State>> = logs().map(|(&node, _)| self.state(node)).collect();
             let granted = logs().all(|(id, log)| {
                 let member = states[0].members.get(&NodeId(*id));
-                member.is_some_and(|member| member.opening == log.opening())
+                member.is_some_and(|member| member.boot_id == log.boot_id())
             });
             (granted && states[0].ring.is_some() && states.iter().all(|state| *state == states[0]))
                 .then(|| states[0].clone())
@@ -196,26 +196,26 @@ impl Cluster {
 }
 
 /// Polls until `poll` returns a value. Panics after [`WAIT_MAX`].
-pub(crate) async fn wait<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
+pub(crate) async fn wait<T>(what: &str, poll: impl Fn() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
-        if let Some(answer) = look() {
+        if let Some(answer) = poll() {
             return answer;
         }
-        assert!(started.elapsed() < PATIENCE, "timed out waiting for: {what}");
+        assert!(started.elapsed() < WAIT_MAX, "timed out waiting for: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Retries a proposal until the entry is in the log. An election or a busy machine may leave one attempt unconfirmed.
-pub(crate) async fn insist(log: &RaftLog, entry: Entry) {
+pub(crate) async fn propose_with_retry(log: &RaftLog, entry: Entry) {
     let started = Instant::now();
     let mut unconfirmed = false;
     loop {
         match log.propose(entry.clone()).await {
             Ok(_) => return,
             Err(ProposeError::Refused(_)) if unconfirmed => return,
-            Err(ProposeError::Timeout | ProposeError::NoLeader { .. }) if started.elapsed() < PATIENCE => {
+            Err(ProposeError::Timeout | ProposeError::NoLeader { .. }) if started.elapsed() < WAIT_MAX => {
                 unconfirmed = true;
             }
             Err(error) => panic!("{entry:?}: {error}"),

@@ -11,7 +11,7 @@ const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(10);
 const ENTRIES: u32 = 10;
 
-struct Figures {
+struct Stats {
     /// The calls per second of an idle leader. `bytes` is their bytes per second.
     calls: f64,
     bytes: f64,
@@ -23,7 +23,7 @@ struct Figures {
 }
 
 /// Measures a cluster of `nodes` nodes in this process, with the default Raft timing.
-async fn measure(nodes: u64) -> Figures {
+async fn measure(nodes: u64) -> Stats {
     let mut cluster = Cluster::new(nodes as u32);
     for node in 1..=nodes {
         let options = Options { join: vec![address(1)], timing: Timing::default(), ..cluster.options(node) };
@@ -31,7 +31,7 @@ async fn measure(nodes: u64) -> Figures {
         let joined = |cluster: &Cluster| cluster.state(1).members.len() as u64 >= node;
         wait("the node joins", || joined(&cluster).then_some(())).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     let voters = (nodes.min(5) - 1) | 1;
     wait("the voters are chosen", || (cluster.logs[&1].status().voters.len() as u64 == voters).then_some(())).await;
     let sent = |cluster: &Cluster| {
@@ -57,7 +57,7 @@ async fn measure(nodes: u64) -> Figures {
     took.sort();
     let after = sent(&cluster);
     let (seconds, entries) = (QUIET.as_secs_f64(), f64::from(ENTRIES));
-    Figures {
+    Stats {
         calls: (quiet.0 - before.0) / seconds,
         bytes: (quiet.1 - before.1) / seconds,
         took,
@@ -69,7 +69,7 @@ async fn measure(nodes: u64) -> Figures {
 /// Learners need few heartbeats, so they add little to the traffic of an idle leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_leader_sends_frequent_heartbeats_only_to_voters() {
-    let Figures { calls, took, .. } = measure(12).await;
+    let Stats { calls, took, .. } = measure(12).await;
     // The leader calls four other voters five times a second, and seven learners every five seconds.
     assert!(calls < 4.0 * 5.0 + 7.0, "{calls} calls a second");
     assert!(took[took.len() / 2] < EVERYWHERE_WITHIN, "{took:?}");
@@ -85,7 +85,7 @@ async fn entries_are_soon_on_hundreds_of_nodes() {
     );
     println!("|---|---|---|---|---|---|");
     for nodes in [10, 100, 500] {
-        let Figures { calls, bytes, took, calls_each, bytes_each } = measure(nodes).await;
+        let Stats { calls, bytes, took, calls_each, bytes_each } = measure(nodes).await;
         let (median, worst) = (took[took.len() / 2].as_millis(), took[took.len() - 1].as_millis());
         println!("| {nodes} | {calls:.0} | {bytes:.0} | {median} ms, {worst} ms | {calls_each:.0} | {bytes_each:.0} |");
         assert!(took[took.len() - 1] < EVERYWHERE_WITHIN, "{took:?}");

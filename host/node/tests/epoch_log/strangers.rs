@@ -14,7 +14,7 @@ async fn three() -> Cluster {
     for node in 1..=3 {
         cluster.start(node).await;
     }
-    cluster.settled().await;
+    cluster.converged().await;
     cluster
 }
 
@@ -54,7 +54,7 @@ async fn of_two_processes_on_one_directory_the_earlier_one_must_stop() {
 async fn a_directory_of_another_cluster_is_refused() {
     let mut other = Cluster::new(1);
     other.start(1).await;
-    other.settled().await;
+    other.converged().await;
     other.kill(1).await;
     let strayed = other.store(1);
     let mut cluster = three().await;

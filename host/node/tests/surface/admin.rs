@@ -2,7 +2,7 @@
 
 use super::fake::{FakeNode, PARTITION_BITS, key};
 use mks::cluster::epoch_log::EpochLog;
-use mks_logic::cluster::{Addresses, Entry, Member, Openings, Standing};
+use mks_logic::cluster::{Addresses, BootIds, Entry, Member, MemberState};
 use mks_logic::model::id::{Incarnation, NodeId, PartitionId};
 use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
 use mks_proto::detail_of;
@@ -216,7 +216,7 @@ async fn status_warns_of_what_an_operator_should_know() {
     assert!(!warned(&status.warnings, "owns nothing"), "{:?}", status.warnings);
 
     let mut state = (**node.handle.state.load()).clone();
-    let newcomer = Member { standing: Standing::Joining, ..state.members[&NodeId(3)].clone() };
+    let newcomer = Member { state: MemberState::Joining, ..state.members[&NodeId(3)].clone() };
     state.members.insert(NodeId(4), newcomer);
     node.handle.state.store(Arc::new(state));
     let status = admin.status(StatusRequest {}).await.unwrap().into_inner();
@@ -337,9 +337,9 @@ async fn a_scrub_reports_its_faults_and_status_keeps_them() {
     assert_eq!(reason(&admin.scrub(strange).await.unwrap_err()), (Code::InvalidArgument, "INVALID".into()));
 }
 
-fn change(wishes: &[Asked]) -> PlanChangeRequest {
-    let wishes = wishes.iter().map(|wish| Wish { wish: Some(wish.clone()) }).collect();
-    PlanChangeRequest { wishes, ..PlanChangeRequest::default() }
+fn change(requests: &[Asked]) -> PlanChangeRequest {
+    let requests = requests.iter().map(|request| Wish { wish: Some(request.clone()) }).collect();
+    PlanChangeRequest { wishes: requests, ..PlanChangeRequest::default() }
 }
 
 fn accept(node: u64) -> Asked {
@@ -354,8 +354,8 @@ fn weigh(node: u64, weight: u32) -> Asked {
     Asked::Weight(WeighNode { node, weight })
 }
 
-fn warned(said: &[String], word: &str) -> bool {
-    said.iter().any(|line| line.contains(word))
+fn warned(lines: &[String], word: &str) -> bool {
+    lines.iter().any(|line| line.contains(word))
 }
 
 /// A node whose cluster a fourth node has joined. Gossip reports node 2 as alive and node 3 as down.
@@ -365,11 +365,11 @@ async fn with_a_newcomer() -> FakeNode {
     let entry = Entry::Open {
         node: NodeId(4),
         directory: 4,
-        opening: 4,
+        boot_id: 4,
         addresses: Addresses { client: at(7600), peer: at(7601), http: at(7602) },
         zone: String::new(),
         weight: 100,
-        openings: Openings::default(),
+        boot_ids: BootIds::default(),
     };
     node.log.propose(entry.signed("n4", 1_000)).await.unwrap();
     node
@@ -417,16 +417,16 @@ async fn a_change_is_planned_and_the_epoch_log_lists_its_events() {
         |planned_in| ChangeMembersRequest { wishes: vec![Wish { wish: Some(accept(4)) }], force: false, planned_in };
     let stale = admin.change_members(asked(Some(plan.epoch))).await.unwrap_err();
     assert_eq!(reason(&stale).1, "STALE_PLAN", "{stale:?}");
-    assert_eq!(node.log.watch().borrow().members[&NodeId(4)].standing, Standing::Joining);
+    assert_eq!(node.log.watch().borrow().members[&NodeId(4)].state, MemberState::Joining);
     admin.change_members(asked(None)).await.unwrap();
-    assert_eq!(node.log.watch().borrow().members[&NodeId(4)].standing, Standing::Up);
+    assert_eq!(node.log.watch().borrow().members[&NodeId(4)].state, MemberState::Up);
 }
 
 #[tokio::test]
 async fn the_ring_shows_old_and_next_owners_during_a_change() {
     let node = with_a_newcomer().await;
     let mut admin = node.admin().await;
-    let accept = Entry::Change { wish: mks_logic::cluster::Wish::Accept { node: NodeId(4) }, seen: None };
+    let accept = Entry::Change { request: mks_logic::cluster::ChangeRequest::Accept { node: NodeId(4) }, seen: None };
     node.log.propose(accept).await.unwrap();
     let begin = node.log.watch().borrow().begin_entry().unwrap();
     node.log.propose(begin).await.unwrap();
@@ -444,7 +444,7 @@ async fn an_invalid_change_is_refused_with_the_reason() {
     let mut admin = node.admin().await;
     let before = node.log.watch().borrow().clone();
     let replace = |gone, by| Asked::Replace(ReplaceNode { gone, by });
-    for (what, wishes, code, word) in [
+    for (what, requests, code, word) in [
         ("an unknown node", vec![leave(9, false)], Code::NotFound, "UNKNOWN_NODE"),
         ("a second acceptance", vec![accept(2)], Code::FailedPrecondition, "STANDING"),
         ("declaring a live node dead", vec![leave(2, true)], Code::FailedPrecondition, "NODE_ALIVE"),
@@ -457,9 +457,9 @@ async fn an_invalid_change_is_refused_with_the_reason() {
         ("too many changes", vec![accept(4); 65], Code::InvalidArgument, "INVALID"),
         ("all or nothing", vec![accept(4), leave(9, false)], Code::NotFound, "UNKNOWN_NODE"),
     ] {
-        let status = admin.plan_change(change(&wishes)).await.unwrap_err();
+        let status = admin.plan_change(change(&requests)).await.unwrap_err();
         assert_eq!(reason(&status), (code, word.into()), "{what}: {}", status.message());
-        let asked = ChangeMembersRequest { wishes: change(&wishes).wishes, ..ChangeMembersRequest::default() };
+        let asked = ChangeMembersRequest { wishes: change(&requests).wishes, ..ChangeMembersRequest::default() };
         let status = admin.change_members(asked).await.unwrap_err();
         assert_eq!(reason(&status), (code, word.into()), "{what}, asked for: {}", status.message());
     }
@@ -485,13 +485,14 @@ async fn a_change_records_who_requested_it_and_reports_what_it_waits_for() {
     assert!(warned(&waits, "mks node accept 4"), "{waits:?}");
 
     let plan = admin.plan_change(change(&[accept(4)])).await.unwrap().into_inner();
-    let wishes = change(&[accept(4), weigh(4, 200)]).wishes;
-    let mut asked = tonic::Request::new(ChangeMembersRequest { wishes, planned_in: Some(plan.epoch), force: false });
+    let requests = change(&[accept(4), weigh(4, 200)]).wishes;
+    let mut asked =
+        tonic::Request::new(ChangeMembersRequest { wishes: requests, planned_in: Some(plan.epoch), force: false });
     asked.metadata_mut().insert("mks-who", "ann@desk".parse().unwrap());
     let taken = admin.change_members(asked).await.unwrap().into_inner();
     assert_eq!((plan.asked, taken.epoch, taken.asked), (None, plan.epoch, Some(2)));
     let state = node.log.watch().borrow().clone();
-    assert_eq!((state.members[&NodeId(4)].standing, state.members[&NodeId(4)].weight), (Standing::Up, 200));
+    assert_eq!((state.members[&NodeId(4)].state, state.members[&NodeId(4)].weight), (MemberState::Up, 200));
     let events = admin.epochs(EpochsRequest {}).await.unwrap().into_inner().events;
     assert_eq!(events[1].who, "ann@desk");
     assert_eq!(events[1].what, "n4 was accepted, and gets its share of the data");
@@ -531,12 +532,16 @@ async fn a_partition_that_does_not_move_names_the_node_it_waits_for() {
     let mut view = (**node.handle.view.load()).clone();
     view.moves = vec![stuck, compared];
     node.handle.view.store(Arc::new(view));
-    let told = node.admin().await.moves(MovesRequest {}).await.unwrap().into_inner();
-    assert_eq!((told.moves[0].compared, told.moves[0].needed, told.moves[0].way()), (1, 2, MoveWay::In));
-    assert!(told.moves[0].error.contains("no connection to n3"), "{:?}", told.moves[0]);
-    assert_eq!((told.moves[1].state.as_str(), told.moves[1].peer), ("comparing", 2));
-    assert!(warned(&told.waits, "partition 7 is not fetched") && warned(&told.waits, "n3"), "{:?}", told.waits);
-    assert!(!warned(&told.waits, "partition 9"), "it is not stuck: {:?}", told.waits);
+    let response = node.admin().await.moves(MovesRequest {}).await.unwrap().into_inner();
+    assert_eq!((response.moves[0].compared, response.moves[0].needed, response.moves[0].way()), (1, 2, MoveWay::In));
+    assert!(response.moves[0].error.contains("no connection to n3"), "{:?}", response.moves[0]);
+    assert_eq!((response.moves[1].state.as_str(), response.moves[1].peer), ("comparing", 2));
+    assert!(
+        warned(&response.waits, "partition 7 is not fetched") && warned(&response.waits, "n3"),
+        "{:?}",
+        response.waits
+    );
+    assert!(!warned(&response.waits, "partition 9"), "it is not stuck: {:?}", response.waits);
 }
 
 #[tokio::test]
@@ -546,5 +551,5 @@ async fn a_change_without_a_leader_fails_and_has_no_effect() {
     let asked = ChangeMembersRequest { wishes: change(&[accept(4)]).wishes, ..ChangeMembersRequest::default() };
     let status = node.admin().await.change_members(asked).await.unwrap_err();
     assert_eq!(reason(&status), (Code::Unavailable, "NO_LEADER".into()));
-    assert_eq!(node.log.watch().borrow().asked, 0);
+    assert_eq!(node.log.watch().borrow().requested_changes, 0);
 }

@@ -35,7 +35,7 @@ fn reason(status: &Status) -> (Code, String) {
 }
 
 /// The context that the event loop must receive for a key: the dots up to the counter `upto`.
-fn known(partition_key: &'static str, upto: u64) -> Option<Context> {
+fn decoded(partition_key: &'static str, upto: u64) -> Option<Context> {
     let key = mks_logic::model::id::Key {
         keyspace: KeyspaceId(3),
         partition_key: partition_key.into(),
@@ -55,7 +55,7 @@ async fn a_context_sent_with_a_write_reaches_the_event_loop() {
     let options = Some(WriteOptions { context: found.context, ..WriteOptions::default() });
     kv.delete(DeleteRequest { key: key("a"), options }).await.unwrap();
     let contexts: Vec<_> = node.seen().into_iter().map(|request| request.context).collect();
-    assert_eq!(contexts, [None, None, known("a", 7), known("a", 9), known("a", 7)]);
+    assert_eq!(contexts, [None, None, decoded("a", 7), decoded("a", 9), decoded("a", 7)]);
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn an_absent_key_has_a_context_too() {
     let absent = kv.get(get("absent")).await.unwrap_err();
     assert_eq!(reason(&absent), (Code::NotFound, "NOT_FOUND".into()));
     kv.put(put("absent", detail_of(&absent).unwrap().context)).await.unwrap();
-    assert_eq!(node.seen()[1].context, known("absent", 7));
+    assert_eq!(node.seen()[1].context, decoded("absent", 7));
     let page = ask(&node, "GET", &format!("{PATH}/gone")).await;
     let token = context_text::from_text(page.headers["mks-context"].as_bytes()).unwrap();
     assert_eq!((page.error().0, kv.put(put("gone", token)).await.is_ok()), (404, true));

@@ -1,6 +1,6 @@
 //! A fake node: real gRPC and HTTP servers in front of a fake event loop that stores data in a map.
 
-use super::figures::{Figures, OtherNodes};
+use super::stubs::{OtherNodes, StubStore};
 use anyhow::Result;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -8,23 +8,23 @@ use futures_util::future::BoxFuture;
 use mks::cluster::epoch_log::{EpochLog, LogStatus, ProposeError};
 use mks::cluster::plugins::Plugins;
 use mks::format::token::Tokens;
-use mks::net::Intake;
+use mks::net::BufferBudget;
 use mks::observe::metrics::Metrics;
 use mks::os::lifecycle::Opened;
 use mks::security::Security;
 use mks::security::settings::Settings;
 use mks::service::call::{Call, OperatorCall, RepairCall, ScrubCall};
 use mks::service::handle::{Handle, Site};
-use mks::service::pace::Scans;
-use mks::service::view::{PeerView, PumpView, ScrubView};
+use mks::service::pace::StreamLimits;
+use mks::service::view::{NodeView, PeerView, ScrubView};
 use mks_logic::cluster::ring::{Candidate, Ring};
-use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, LEVEL, Member, Standing, State};
+use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, LEVEL, Member, MemberState, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
-use mks_logic::node::{DiskFault, FaultKind, ScrubFigures, SyncFigures};
+use mks_logic::node::{DiskFault, FaultKind, ScrubStats, SyncStats};
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
@@ -56,11 +56,11 @@ pub(crate) const CARTS: &str = "carts";
 
 /// The state of the fake event loop: stored values, calls that are held back, and all requests received.
 #[derive(Default)]
-struct Pump {
+struct FakeEventLoop {
     data: BTreeMap<Key, Bytes>,
     held: Vec<Call>,
     seen: Vec<Request>,
-    stamp: u64,
+    timestamp: u64,
 }
 
 pub(crate) struct FakeNode {
@@ -68,7 +68,7 @@ pub(crate) struct FakeNode {
     pub http: SocketAddr,
     pub handle: Handle,
     pub log: Arc<FakeLog>,
-    pump: Arc<Mutex<Pump>>,
+    event_loop: Arc<Mutex<FakeEventLoop>>,
     stop: watch::Sender<bool>,
     servers: Vec<JoinHandle<Result<()>>>,
 }
@@ -88,7 +88,10 @@ pub(crate) fn own_plugins() -> (tempfile::TempDir, Arc<Plugins>) {
 
 /// Gives the node a stub store, unless it already has a store.
 pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
-    handle.lifecycle.opened.get_or_init(|| Opened { store: Arc::new(Figures { free_bytes }), adapter: "fjall".into() });
+    handle
+        .lifecycle
+        .opened
+        .get_or_init(|| Opened { store: Arc::new(StubStore { free_bytes }), adapter: "fjall".into() });
 }
 
 impl FakeNode {
@@ -108,7 +111,7 @@ impl FakeNode {
     }
 
     /// A node that is still loading its digests.
-    pub(crate) async fn start_opening() -> Self {
+    pub(crate) async fn start_loading() -> Self {
         let node = Self::start_closed().await;
         open_store(&node.handle, u64::MAX);
         node.handle.lifecycle.digested.store(7, std::sync::atomic::Ordering::Relaxed);
@@ -123,7 +126,7 @@ impl FakeNode {
     }
 
     async fn with(state: State, incarnation: u64, opened: bool, configure: impl FnOnce(&mut Handle)) -> Self {
-        let (calls, front_door) = mpsc::channel(4_096);
+        let (calls, call_queue) = mpsc::channel(4_096);
         let (operators, operator_queue) = mpsc::channel(4);
         let shown = Arc::new(ArcSwap::from_pointee(state.clone()));
         let log = FakeLog::new(state, Arc::clone(&shown));
@@ -133,14 +136,14 @@ impl FakeNode {
             linked: alive,
             level: Some(LEVEL),
             clock_offset_ms,
-            owed: HintCount::default(),
+            pending: HintCount::default(),
             needs_sync: 0,
         };
-        let view = PumpView {
+        let view = NodeView {
             incarnation: Incarnation(incarnation),
             hears_clocks: true,
             peers: vec![peer(2, true, -3), peer(3, false, 900)],
-            ..PumpView::default()
+            ..NodeView::default()
         };
         let mut handle = Handle {
             node: NodeId(1),
@@ -148,8 +151,8 @@ impl FakeNode {
             metrics: Metrics::new(),
             serves_metrics: true,
             http_origins: Arc::default(),
-            scans: Scans::new(&Limits::default()),
-            intake: Intake::new(256 << 20),
+            scans: StreamLimits::new(&Limits::default()),
+            buffer_budget: BufferBudget::new(256 << 20),
             epoch_log: log.clone(),
             state: shown,
             view: Arc::new(ArcSwap::from_pointee(view)),
@@ -164,7 +167,7 @@ impl FakeNode {
                 builtin("first-write-wins", 2, Role::Resolver),
                 builtin("keep-siblings", 3, Role::Resolver),
                 builtin("lww", 1, Role::Resolver),
-                builtin("cart-merge", 5, Role::Merger),
+                builtin("cart-merge", 5, Role::ReadMerger),
                 builtin("pn-counter", 4, Role::DataType),
             ]),
             plugins: plugins(),
@@ -178,15 +181,15 @@ impl FakeNode {
         handle.security.follow(log.watch());
         if opened {
             open_store(&handle, u64::MAX);
-            handle.lifecycle.run();
+            handle.lifecycle.set_running();
         }
-        let pump = Arc::new(Mutex::new(Pump::default()));
-        tokio::spawn(run(front_door, pump.clone()));
+        let event_loop = Arc::new(Mutex::new(FakeEventLoop::default()));
+        tokio::spawn(run(call_queue, event_loop.clone()));
         tokio::spawn(operate(operator_queue, handle.view.clone()));
-        Self::serve(handle, log, pump).await
+        Self::serve(handle, log, event_loop).await
     }
 
-    async fn serve(handle: Handle, log: Arc<FakeLog>, pump: Arc<Mutex<Pump>>) -> Self {
+    async fn serve(handle: Handle, log: Arc<FakeLog>, event_loop: Arc<Mutex<FakeEventLoop>>) -> Self {
         let (stop, _) = watch::channel(false);
         let (grpc, http) = (listener().await, listener().await);
         let addresses = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
@@ -194,7 +197,7 @@ impl FakeNode {
             tokio::spawn(mks::api::grpc::serve(grpc, handle.clone(), stopped(stop.subscribe()))),
             tokio::spawn(mks::api::http::serve(http, handle.clone(), stopped(stop.subscribe()))),
         ];
-        Self { grpc: addresses.0, http: addresses.1, handle, log, pump, stop, servers }
+        Self { grpc: addresses.0, http: addresses.1, handle, log, event_loop, stop, servers }
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -211,20 +214,20 @@ impl FakeNode {
 
     /// The requests that have reached the event loop.
     pub(crate) fn seen(&self) -> Vec<Request> {
-        self.pump.lock().unwrap().seen.clone()
+        self.event_loop.lock().unwrap().seen.clone()
     }
 
     pub(crate) fn held(&self) -> usize {
-        self.pump.lock().unwrap().held.len()
+        self.event_loop.lock().unwrap().held.len()
     }
 
     /// Replies to all held calls in reverse order, and returns their number.
     pub(crate) fn release(&self) -> usize {
-        let mut pump = self.pump.lock().unwrap();
-        let held = std::mem::take(&mut pump.held);
+        let mut event_loop = self.event_loop.lock().unwrap();
+        let held = std::mem::take(&mut event_loop.held);
         let count = held.len();
         for call in held.into_iter().rev() {
-            let reply = pump.reply(&call.request);
+            let reply = event_loop.reply(&call.request);
             call.waiter.answer(reply);
         }
         count
@@ -274,20 +277,20 @@ fn builtin(name: &str, byte: u8, role: Role) -> (String, ResolverHash, Role) {
     (name.into(), ResolverHash([byte; 32]), role)
 }
 
-async fn run(mut front_door: mpsc::Receiver<Call>, pump: Arc<Mutex<Pump>>) {
-    while let Some(call) = front_door.recv().await {
-        let mut pump = pump.lock().unwrap();
-        pump.seen.push(call.request.clone());
+async fn run(mut call_queue: mpsc::Receiver<Call>, event_loop: Arc<Mutex<FakeEventLoop>>) {
+    while let Some(call) = call_queue.recv().await {
+        let mut event_loop = event_loop.lock().unwrap();
+        event_loop.seen.push(call.request.clone());
         if first_key(&call.request).is_some_and(|key| key.partition_key.starts_with(HELD)) {
-            pump.held.push(call);
+            event_loop.held.push(call);
         } else {
-            let reply = pump.reply(&call.request);
+            let reply = event_loop.reply(&call.request);
             call.waiter.answer(reply);
         }
     }
 }
 
-async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<PumpView>>) {
+async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<NodeView>>) {
     while let Some(call) = queue.recv().await {
         match call {
             OperatorCall::Repair(call) => repair(call, &view),
@@ -297,29 +300,29 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Pump
 }
 
 /// Fakes a repair that finishes at once: two clean comparisons, and one repaired (two if no partition is given).
-fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<PumpView>) {
-    let before = SyncFigures { mended: 5, clean: 2, ..SyncFigures::default() };
-    let mended = if partition.is_some() { 6 } else { 7 };
-    let now = SyncFigures { mended, clean: 4, records_sent: 3, ..before };
-    view.store(Arc::new(PumpView { sync: now, ..PumpView::clone(&view.load()) }));
-    let _ = started.send(SyncFigures { demanded: 2, ..before });
+fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
+    let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
+    let repaired = if partition.is_some() { 6 } else { 7 };
+    let now = SyncStats { repaired, clean: 4, records_sent: 3, ..before };
+    view.store(Arc::new(NodeView { sync: now, ..NodeView::clone(&view.load()) }));
+    let _ = started.send(SyncStats { demanded: 2, ..before });
 }
 
 /// Fakes a scrub with one earlier fault that finds another damaged record, in the requested or the last partition.
-fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<PumpView>) {
-    let fault = |partition, key, mended_ms| DiskFault {
+fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
+    let fault = |partition, key, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
         key: Some(key),
         kind: FaultKind::Damaged,
         found_ms: 1_000,
-        mended_ms,
+        restored_ms,
     };
-    let before = ScrubFigures { damaged: 1, mended: 1, records: 50, partitions: 16, ..ScrubFigures::default() };
-    let figures = ScrubFigures { damaged: 2, waiting: 1, records: 80, ..before };
+    let before = ScrubStats { damaged: 1, restored: 1, records: 50, partitions: 16, ..ScrubStats::default() };
+    let stats = ScrubStats { damaged: 2, waiting: 1, records: 80, ..before };
     let faults = vec![fault(1, 0xA, Some(2_000)), fault(partition.map_or(15, |p| p.0), 0xB, None)];
-    let scrub = ScrubView { figures, faults };
-    view.store(Arc::new(PumpView { scrub, ..PumpView::clone(&view.load()) }));
-    let _ = started.send(ScrubFigures { demanded: 16, ..before });
+    let scrub = ScrubView { stats, faults };
+    view.store(Arc::new(NodeView { scrub, ..NodeView::clone(&view.load()) }));
+    let _ = started.send(ScrubStats { demanded: 16, ..before });
 }
 
 fn first_key(request: &Request) -> Option<&Key> {
@@ -329,22 +332,24 @@ fn first_key(request: &Request) -> Option<&Key> {
     }
 }
 
-impl Pump {
+impl FakeEventLoop {
     fn reply(&mut self, request: &Request) -> Reply {
         match &request.operation {
             Operation::Put { key, value } => self.write(key, Some(value)),
             Operation::Delete { key } => self.write(key, None),
-            Operation::Get { key } => {
-                Ok(Answer::Found { versions: self.versions(key)?, context: context(key, 7), latest: Hlc(self.stamp) })
-            }
+            Operation::Get { key } => Ok(Answer::Found {
+                versions: self.versions(key)?,
+                context: context(key, 7),
+                latest: Hlc(self.timestamp),
+            }),
             Operation::Watch(_) => Err(OpError::NoOwner),
             Operation::Apply { .. } => {
-                self.stamp += 1;
-                Ok(Answer::Applied { written: Hlc(self.stamp), acks: 2, hints: 0, reply: Some("done".into()) })
+                self.timestamp += 1;
+                Ok(Answer::Applied { written: Hlc(self.timestamp), acks: 2, hints: 0, reply: Some("done".into()) })
             }
             Operation::List(listing) => Ok(self.page(listing)),
-            Operation::View { question, .. } if question.is_empty() => Ok(Answer::Viewed { answer: None }),
-            Operation::View { question, .. } => Ok(Answer::Viewed { answer: Some(question.clone()) }),
+            Operation::View { query, .. } if query.is_empty() => Ok(Answer::Viewed { answer: None }),
+            Operation::View { query, .. } => Ok(Answer::Viewed { answer: Some(query.clone()) }),
             Operation::Batch { items } => {
                 let replies = items.iter().map(|item| self.write(&item.key, item.value.as_ref())).collect();
                 Ok(Answer::Batch { replies })
@@ -354,7 +359,7 @@ impl Pump {
 
     fn page(&self, listing: &Listing) -> Answer {
         let rows = self.data.keys().map(|key| (Bytes::from(key.engine_key(PARTITION_BITS)), key));
-        let mut rows: Vec<_> = rows.filter(|(engine_key, _)| listing.span.holds(engine_key)).collect();
+        let mut rows: Vec<_> = rows.filter(|(engine_key, _)| listing.span.contains(engine_key)).collect();
         rows.sort_unstable();
         if listing.span.reverse {
             rows.reverse();
@@ -372,12 +377,12 @@ impl Pump {
 
     fn write(&mut self, key: &Key, value: Option<&Bytes>) -> Reply {
         fault(key)?;
-        self.stamp += 1;
+        self.timestamp += 1;
         match value {
             Some(value) => drop(self.data.insert(key.clone(), value.clone())),
             None => drop(self.data.remove(key)),
         }
-        Ok(Answer::Written { written: Hlc(self.stamp), acks: 2, hints: 0, context: context(key, 9) })
+        Ok(Answer::Written { written: Hlc(self.timestamp), acks: 2, hints: 0, context: context(key, 9) })
     }
 
     fn versions(&self, key: &Key) -> Result<Vec<Version>, OpError> {
@@ -423,9 +428,9 @@ fn fault(key: &Key) -> Result<(), OpError> {
         }),
         b"busy" => Err(OpError::Busy { operations: 9 }),
         b"no-owner" => Err(OpError::NoOwner),
-        b"under-way" => Err(OpError::UnderWay),
+        b"under-way" => Err(OpError::InProgress),
         b"crowded" => Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
-        b"owner-refused" => Err(OpError::NotNamed { refused: "its disk is full".into() }),
+        b"owner-refused" => Err(OpError::NoDot { refused: "its disk is full".into() }),
         _ => Ok(()),
     }
 }
@@ -441,12 +446,12 @@ fn state() -> State {
             NodeId(id as u64),
             Member {
                 directory: id,
-                opening: id,
+                boot_id: id,
                 incarnation,
                 addresses,
                 zone: String::new(),
                 weight: 100,
-                standing: Standing::Up,
+                state: MemberState::Up,
             },
         )
     };

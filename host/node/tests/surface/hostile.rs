@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use mks::net::Intake;
+use mks::net::BufferBudget;
 use mks::observe::metrics::Surface;
 use mks_proto::v1::{GetRequest, PutRequest, SessionResponse, WriteResponse};
 use prost::Message;
@@ -24,7 +24,7 @@ const PUT: &str = "/mks.v1.Kv/Put";
 
 /// A message of an incompatible schema: field 1 is a number.
 #[derive(Clone, PartialEq, Message)]
-struct Stranger {
+struct WrongSchema {
     #[prost(uint64, tag = "1")]
     number: u64,
 }
@@ -54,7 +54,7 @@ fn unframed(body: &'static [u8]) -> Body {
     Body::new(axum::body::Body::from(body))
 }
 
-async fn lives(node: &FakeNode) {
+async fn assert_serves(node: &FakeNode) {
     let put = PutRequest { key: key("still"), value: "here".into(), options: None };
     node.kv().await.put(put).await.unwrap();
 }
@@ -82,7 +82,7 @@ async fn invalid_http2_closes_the_connection_and_is_counted() {
         let counted = || node.handle.metrics.malformed_count(Surface::Grpc) > before;
         until(&format!("input {i} is counted"), counted).await;
     }
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 #[tokio::test]
@@ -99,7 +99,7 @@ async fn an_http1_request_on_the_grpc_port_gets_status_505() {
 async fn a_connection_without_data_is_not_counted_as_malformed() {
     let node = FakeNode::start().await;
     drop(TcpStream::connect(node.grpc).await.unwrap());
-    lives(&node).await;
+    assert_serves(&node).await;
     assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 0);
 }
 
@@ -150,7 +150,7 @@ async fn malformed_messages_are_refused_and_counted() {
         assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), before + 1, "{what}");
     }
     assert!(node.seen().is_empty());
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn metadata_has_a_limit() {
     let answer = send(&node, request.body(framed(b"")).unwrap()).await;
     assert!(matches!(answer, None | Some((431, _))), "{answer:?}");
     assert!(node.seen().is_empty());
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn a_deeply_nested_message_is_refused() {
     let request = request(PUT).header("content-type", "application/grpc");
     let answer = send(&node, request.body(framed(nested.leak())).unwrap()).await.unwrap();
     assert!(matches!(answer, (200, Some(Code::Internal | Code::InvalidArgument))), "{answer:?}");
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 #[tokio::test]
@@ -185,20 +185,21 @@ async fn a_session_with_an_incompatible_schema_ends_with_an_error() {
     let node = FakeNode::start().await;
     let mut client = Grpc::new(node.channel().await);
     client.ready().await.unwrap();
-    let codec = ProstCodec::<Stranger, SessionResponse>::default();
+    let codec = ProstCodec::<WrongSchema, SessionResponse>::default();
     let path = PathAndQuery::from_static("/mks.v1.Kv/Session");
-    let requests = tokio_stream::iter([Stranger { number: 7 }]);
+    let requests = tokio_stream::iter([WrongSchema { number: 7 }]);
     let mut responses = client.streaming(tonic::Request::new(requests), path, codec).await.unwrap().into_inner();
     assert!(responses.message().await.unwrap().unwrap().welcome.is_some());
     assert_eq!(responses.message().await.unwrap_err().code(), Code::Internal);
     assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 1);
     until("the session is closed", || node.handle.metrics.sessions_open() == 0).await;
 
-    let codec = ProstCodec::<Stranger, WriteResponse>::default();
+    let codec = ProstCodec::<WrongSchema, WriteResponse>::default();
     client.ready().await.unwrap();
-    let unary = client.unary(tonic::Request::new(Stranger { number: 7 }), PathAndQuery::from_static(PUT), codec).await;
+    let unary =
+        client.unary(tonic::Request::new(WrongSchema { number: 7 }), PathAndQuery::from_static(PUT), codec).await;
     assert_eq!(unary.unwrap_err().code(), Code::Internal);
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 /// An older node must ignore the fields that a newer client adds.
@@ -233,9 +234,9 @@ async fn cancelled_calls_do_not_stop_the_node_from_serving() {
         }
         call.abort();
     }
-    lives(&node).await;
+    assert_serves(&node).await;
     node.release();
-    lives(&node).await;
+    assert_serves(&node).await;
 }
 
 /// After the node refuses a message, the rest of it still arrives, on a stream that is already closed.
@@ -289,7 +290,7 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 #[tokio::test]
 async fn unread_responses_do_not_exhaust_the_memory() {
     // The memory budget fits five of these values in total, and one for each connection.
-    let node = FakeNode::start_with(|handle| handle.intake = Intake::new(1 << 20)).await;
+    let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();
     let mut slow = slow_client(&node).await;
@@ -303,7 +304,7 @@ async fn unread_responses_do_not_exhaust_the_memory() {
         others.push((other, answer));
     }
     assert_eq!(ask(&node, "GET", "/get?key=large").await.error(), (503, "BUSY".into()));
-    lives(&node).await;
+    assert_serves(&node).await;
     assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small responses are still sent");
 
     drop((first, others));

@@ -1,9 +1,9 @@
 //! Tests the HTTP API.
 
 use super::fake::{FakeNode, HELD, until};
-use mks::net::Intake;
+use mks::net::BufferBudget;
 use mks::observe::metrics::Surface;
-use mks::service::view::PumpView;
+use mks::service::view::NodeView;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -341,7 +341,7 @@ async fn the_readiness_check_reports_why_a_node_is_not_ready() {
     assert_eq!(ask(&node, "GET", "/health").await.status, 200, "a forming node is healthy");
     assert_eq!(ask(&node, "GET", "/set?key=a&value=b").await.error(), (503, "FORMING".into()));
 
-    let node = FakeNode::start_opening().await;
+    let node = FakeNode::start_loading().await;
     let page = ask(&node, "GET", "/ready").await;
     assert_eq!(page.error(), (503, "NOT_READY".into()));
     assert!(page.text().contains("7 of about 12"), "{}", page.text());
@@ -362,7 +362,7 @@ async fn a_node_whose_clock_is_off_is_not_ready() {
     };
     becomes(ServingStatus::Serving).await;
 
-    let view = |clock_off_ms| PumpView { clock_off_ms, ..PumpView::clone(&node.handle.view.load()) };
+    let view = |clock_off_ms| NodeView { clock_off_ms, ..NodeView::clone(&node.handle.view.load()) };
     node.handle.view.store(view(Some(-7_200_000)).into());
     let page = ask(&node, "GET", "/ready").await;
     assert_eq!(page.error(), (503, "NOT_READY".into()));
@@ -400,7 +400,7 @@ async fn metrics_can_be_turned_off() {
 
 #[tokio::test]
 async fn bodies_above_the_memory_budget_are_refused() {
-    let node = FakeNode::start_with(|handle| handle.intake = Intake::new(50_000)).await;
+    let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(50_000)).await;
     let path = format!("{KEYS}/k");
     let refused = ask_with(&node, "PUT", &path, "", &[0; 70_000]).await;
     assert_eq!(refused.error(), (503, "BUSY".into()));

@@ -2,7 +2,7 @@
 
 use super::fake::{FakeNode, SINGLE, key};
 use bytes::Bytes;
-use mks::net::Intake;
+use mks::net::BufferBudget;
 use mks::observe::metrics::Surface;
 use mks_proto::detail_of;
 use mks_proto::v1::{
@@ -212,7 +212,7 @@ async fn bad_input_is_refused_and_has_no_effect() {
 
 #[tokio::test]
 async fn messages_above_the_memory_budget_are_refused() {
-    let node = FakeNode::start_with(|handle| handle.intake = Intake::new(50_000)).await;
+    let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(50_000)).await;
     let mut kv = node.kv().await;
     let put = |bytes: usize| PutRequest { key: key("k"), value: vec![0; bytes].into(), options: None };
     let refused = kv.put(put(100_000)).await.unwrap_err();

@@ -79,8 +79,8 @@ async fn invalid_ranges_and_scans_are_refused_with_the_cause() {
         (RangeRequest { reverse: true, next: next.clone(), ..range() }, "BAD_TOKEN", "direction"),
         (RangeRequest { prefix: "2027".into(), next, ..range() }, "BAD_TOKEN", "bounds"),
     ] {
-        let (said, message) = reason(kv.range(request.clone()).await.unwrap_err());
-        assert!(said == word && message.contains(piece), "{request:?}: {said} {message}");
+        let (actual, message) = reason(kv.range(request.clone()).await.unwrap_err());
+        assert!(actual == word && message.contains(piece), "{request:?}: {actual} {message}");
     }
     let scan = |request: ScanRequest| {
         let mut kv = kv.clone();
@@ -126,7 +126,7 @@ async fn a_scan_resumes_from_its_token_and_segments_divide_the_keys() {
 #[tokio::test]
 async fn a_node_serves_at_most_scans_max_scans() {
     let limits = Limits { scans_max: 1, ..Limits::default() };
-    let node = FakeNode::start_with(|handle| handle.scans = mks::service::pace::Scans::new(&limits)).await;
+    let node = FakeNode::start_with(|handle| handle.scans = mks::service::pace::StreamLimits::new(&limits)).await;
     let place = node.handle.scans.enter().unwrap();
     let mut kv = node.kv().await;
     assert_eq!(reason(kv.scan(ScanRequest::default()).await.unwrap_err()).0, "BUSY");
@@ -192,8 +192,8 @@ async fn an_invalid_watch_or_one_over_the_limit_is_refused_with_the_cause() {
         (WatchRequest { token: "nonsense".into(), ..watch() }, "BAD_TOKEN", "damaged"),
         (watch(), "BUSY", "watched_partitions_max"),
     ] {
-        let (said, message) = reason(kv.watch(request.clone()).await.unwrap_err());
-        assert!(said == word && message.contains(piece), "{request:?}: {said} {message}");
+        let (actual, message) = reason(kv.watch(request.clone()).await.unwrap_err());
+        assert!(actual == word && message.contains(piece), "{request:?}: {actual} {message}");
     }
     assert_eq!(ask(&node, "GET", "/v1/keyspaces/default/watch?prefix=a").await.error(), (400, "INVALID".into()));
     node.stopped().await;

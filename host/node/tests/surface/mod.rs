@@ -5,7 +5,7 @@ mod admin;
 mod causal;
 mod dashboard;
 mod fake;
-mod figures;
+mod stubs;
 mod hostile;
 mod http;
 mod kv;

@@ -6,7 +6,7 @@ use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{AlterPluginRequest, InstallPluginRequest, ListPluginsRequest, RemovePluginRequest};
 use tonic::{Code, Status};
 
-fn said(status: &Status) -> (Code, String, String) {
+fn error_of(status: &Status) -> (Code, String, String) {
     let detail = detail_of(status).unwrap();
     (status.code(), detail.reason, detail.message)
 }
@@ -26,7 +26,7 @@ async fn truncated_oversized_or_invalid_uploads_are_refused_and_leave_no_file() 
         (vec![piece(6, b"a text")], Code::InvalidArgument, "no valid WebAssembly component"),
     ];
     for (pieces, code, why) in uploads {
-        let refused = said(&admin.install_plugin(tokio_stream::iter(pieces)).await.unwrap_err());
+        let refused = error_of(&admin.install_plugin(tokio_stream::iter(pieces)).await.unwrap_err());
         assert!(refused.0 == code && refused.2.contains(why), "{refused:?}");
     }
     let listed = admin.list_plugins(ListPluginsRequest {}).await.unwrap().into_inner();
@@ -43,7 +43,7 @@ async fn an_unknown_plugin_is_refused_with_a_hint_to_install_it() {
         let removed = admin.remove_plugin(RemovePluginRequest { plugin: plugin.into() }).await.unwrap_err();
         let release = AlterPluginRequest { plugin: plugin.into(), change: Some(Change::Release(true)) };
         let altered = admin.alter_plugin(release).await.unwrap_err();
-        for refused in [said(&removed), said(&altered)] {
+        for refused in [error_of(&removed), error_of(&altered)] {
             assert_eq!((refused.0, &*refused.1), (Code::NotFound, "UNKNOWN_PLUGIN"), "{refused:?}");
             assert!(refused.2.contains("mks plugin install"), "{refused:?}");
         }
@@ -55,5 +55,5 @@ async fn nothing_is_installed_while_the_cluster_forms() {
     let node = FakeNode::start_forming().await;
     let piece = InstallPluginRequest { total_bytes: 4, piece: b"four".as_slice().into() };
     let refused = node.admin().await.install_plugin(tokio_stream::iter([piece])).await.unwrap_err();
-    assert_eq!(said(&refused).1, "FORMING");
+    assert_eq!(error_of(&refused).1, "FORMING");
 }

@@ -4,7 +4,7 @@ use super::access::with_token;
 use super::fake::{FakeNode, HELD, key, until};
 use bytes::Bytes;
 use mks::api::grpc::SESSION_WINDOW;
-use mks::net::Intake;
+use mks::net::BufferBudget;
 use mks::observe::metrics::Surface;
 use mks_proto::v1::{
     BatchItem, BatchRequest, DeleteRequest, GetRequest, PutRequest, SessionOperation, SessionRequest, SessionResponse,
@@ -206,7 +206,7 @@ async fn two_results_are_sent_separately_if_together_they_exceed_the_client_limi
 #[tokio::test]
 async fn reads_above_the_memory_budget_are_refused_and_writes_are_not() {
     // The connection's memory budget fits one value of 200 KiB.
-    let node = FakeNode::start_with(|handle| handle.intake = Intake::new(1 << 20)).await;
+    let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let mut client = Client::connect(&node).await;
     client.send([(0, put(HELD, vec![b'x'; 200 << 10]))]).await;
     until("the call is held", || node.held() == 1).await;

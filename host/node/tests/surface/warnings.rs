@@ -2,13 +2,13 @@
 
 use super::access::Guarded;
 use super::fake::{FakeNode, SINGLE, open_store, own_plugins, security};
-use super::figures::RESERVE_BYTES;
 use super::http::{ask, ask_with};
+use super::stubs::RESERVE_BYTES;
 use mks::format::warning::Code;
-use mks::security::settings::{Audit, Demand, Policy, Settings, Tls};
+use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
-use mks::service::view::PumpView;
-use mks_logic::cluster::{Entry, Member, Plugin, Quarantine, Standing};
+use mks::service::view::NodeView;
+use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
@@ -52,8 +52,8 @@ impl Seen {
     }
 }
 
-fn edit_view(node: &FakeNode, edit: impl FnOnce(&mut PumpView)) {
-    let mut view = PumpView::clone(&node.handle.view.load());
+fn edit_view(node: &FakeNode, edit: impl FnOnce(&mut NodeView)) {
+    let mut view = NodeView::clone(&node.handle.view.load());
     edit(&mut view);
     node.handle.view.store(Arc::new(view));
 }
@@ -63,7 +63,7 @@ async fn from_start_to_stop(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::StoreOpening]).await;
     open_store(&node.handle, u64::MAX);
     seen.everywhere(&node, &[Code::DigestsLoading]).await;
-    node.handle.lifecycle.run();
+    node.handle.lifecycle.set_running();
     seen.everywhere(&node, &[Code::NotAdmitted]).await;
     edit_view(&node, |view| (view.incarnation, view.hears_clocks) = (Incarnation(1), false));
     seen.everywhere(&node, &[Code::ClockUnchecked]).await;
@@ -88,14 +88,14 @@ async fn of_the_cluster(seen: &mut Seen) {
     });
     node.log.edit(|state| {
         let member = state.members[&NodeId(3)].clone();
-        state.members.insert(NodeId(4), Member { standing: Standing::Joining, ..member.clone() });
+        state.members.insert(NodeId(4), Member { state: MemberState::Joining, ..member.clone() });
         state.members.insert(NodeId(5), Member { weight: 1, ..member });
     });
     let codes = [Code::NoLeader, Code::NodeDown, Code::NodeNotConnected, Code::ClockOffset, Code::TimestampsAhead];
     seen.everywhere(&node, &codes).await;
     seen.everywhere(&node, &[Code::QuorumMissing, Code::NodeNotAccepted, Code::WeightTooSmall, Code::MoveFails]).await;
     assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "a new cluster has had no time for GC");
-    node.log.edit(|state| (state.asked, state.epoch) = (1, Epoch(50)));
+    node.log.edit(|state| (state.requested_changes, state.epoch) = (1, Epoch(50)));
     assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "moves begin many epochs within seconds");
     node.log.edit(|state| (0..9).for_each(|_| _ = state.apply(&Entry::Advance).unwrap()));
     seen.everywhere(&node, &[Code::Moving, Code::TombstoneGcStuck]).await;
@@ -103,7 +103,7 @@ async fn of_the_cluster(seen: &mut Seen) {
 
 async fn of_disks_and_plugins(seen: &mut Seen) {
     let node = FakeNode::start_with(|handle| open_store(handle, 2 * RESERVE_BYTES - 1)).await;
-    edit_view(&node, |view| view.scrub.figures.damaged = 1);
+    edit_view(&node, |view| view.scrub.stats.damaged = 1);
     seen.everywhere(&node, &[Code::DiskLow, Code::DiskCorrupt, Code::ShadowEngine]).await;
     assert!(mks(&node, &["status"]).await.text().contains("run on the machine of n1: df -h '/my disk'\n"));
 
@@ -151,7 +151,7 @@ fn certificates(home: &Path) -> Tls {
     let ca = Identity { cert: file("ca.crt", &(ca.cert + &intermediate.pem())), key: file("ca.key", &ca.key) };
     let node = Authority::open(&ca).unwrap().issue(&Name::Node(1), &["127.0.0.1".into()], day).unwrap();
     let (cert, key) = (Some(file("tls.crt", &node.cert)), Some(file("tls.key", &node.key)));
-    Tls { cert, key, ca: Some(ca.cert), clients: Some(Demand::Accept), peers: None }
+    Tls { cert, key, ca: Some(ca.cert), clients: Some(TlsMode::Accept), peers: None }
 }
 
 async fn of_security(seen: &mut Seen) {

@@ -1,6 +1,6 @@
 //! Property tests and benchmarks for value adapters, with values of all sizes and simulated disk corruption.
 
-use super::{Broken, Figure, Figures, Law, Options, Passed, median};
+use super::{Broken, CallStat, Law, Options, Passed, PluginStats, median};
 use crate::value_adapter::ValueAdapter;
 use mks_laws::Random;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
@@ -67,12 +67,12 @@ fn try_values(
     let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
     let kept: Vec<&[u8]> = packed.iter().collect();
     // The index of the value to corrupt. An index beyond the last value means no corruption.
-    let hurt = random.below(kept.len() as u64 + 1) as usize;
-    let damaged = damaged(&kept, hurt, random);
+    let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
+    let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();
     // Reverse the order, so that each value has different neighbours than in the commit.
     let order = || (0..kept.len()).rev();
-    order().for_each(|i| page.push(&[names[i]], if i == hurt { &damaged } else { kept[i] }));
+    order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;
     for ((i, outcome), found) in order().zip(outcomes).zip(page.iter()) {
         let is_whole = outcome == Unpacked::Whole;
@@ -80,10 +80,10 @@ fn try_values(
         if !is_whole && !found.is_empty() {
             return Err((Law::Answer, format!("value {i} is {outcome:?}, but comes with {} bytes", found.len())));
         }
-        if i != hurt && !is_given {
+        if i != corrupt_at && !is_given {
             return Err((Law::Value, format!("value {i} comes back as {outcome:?}, with {} bytes", found.len())));
         }
-        if i == hurt && is_whole && !is_given && !secrets.is_empty() {
+        if i == corrupt_at && is_whole && !is_given && !secrets.is_empty() {
             return Err((Law::Seal, format!("value {i} was changed on the disk, and `unpack` did not notice")));
         }
     }
@@ -131,7 +131,7 @@ fn damaged(kept: &[&[u8]], at: usize, random: &mut Random) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if a plugin call fails.
-pub fn measure_adapter(adapter: &ValueAdapter, samples: &[Vec<u8>], each: Duration) -> Result<Figures, String> {
+pub fn measure_adapter(adapter: &ValueAdapter, samples: &[Vec<u8>], each: Duration) -> Result<PluginStats, String> {
     let text = |error: AdaptError| error.to_string();
     let mut random = Random::new(1);
     let mut given = Rows::default();
@@ -148,6 +148,6 @@ pub fn measure_adapter(adapter: &ValueAdapter, samples: &[Vec<u8>], each: Durati
         [] => ["each of 64 values of 1 KiB, in", "each of 64 values of 1 KiB, out"],
         _ => ["each of 64 values, in", "each of 64 values, out"],
     };
-    let calls = names.into_iter().zip([pack, unpack]).map(|(call, median_ns)| Figure { call, median_ns }).collect();
-    Ok(Figures { calls, memory_bytes: adapter.memory_bytes(&given).map_err(text)? })
+    let calls = names.into_iter().zip([pack, unpack]).map(|(call, median_ns)| CallStat { call, median_ns }).collect();
+    Ok(PluginStats { calls, memory_bytes: adapter.memory_bytes(&given).map_err(text)? })
 }

@@ -1,10 +1,10 @@
 //! Property tests and benchmarks for storage engines, on an in-memory disk that simulates power cuts.
 
-use super::{Broken, Figure, Figures, Options, Passed, median};
+use super::{Broken, CallStat, Options, Passed, PluginStats, median};
 use crate::storage_engine::{Running, StorageEngine};
 use bytes::Bytes;
 use mks_laws::{Disk, DiskError, Failure, check_engine};
-use mks_logic::port::{Change, FileError, Files, FreeSpace, GuestEngine as _, StoreError, Table};
+use mks_logic::port::{Change, FileError, Files, FreeSpace, PluginEngine as _, StoreError, Table};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<B
 ///
 /// # Errors
 /// Fails if a plugin call fails.
-pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<Figures, String> {
+pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginStats, String> {
     let text = |error: StoreError| error.to_string();
     let mut running = open(engine, &Disk::default()).map_err(text)?;
     let (table, value, mut n) = (Table::Records, Bytes::from(vec![7; VALUE_BYTES]), 0_u64);
@@ -41,10 +41,10 @@ pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<Figures,
     let written = median(each, &mut write)? / BATCH as u64;
     let read = median(each, || running.get(None, table, &1_u64.to_be_bytes()).map_err(text))?;
     let calls = vec![
-        Figure { call: "each of 100 writes of 100 bytes", median_ns: written },
-        Figure { call: "one read", median_ns: read },
+        CallStat { call: "each of 100 writes of 100 bytes", median_ns: written },
+        CallStat { call: "one read", median_ns: read },
     ];
-    Ok(Figures { calls, memory_bytes: running.memory_bytes() })
+    Ok(PluginStats { calls, memory_bytes: running.memory_bytes() })
 }
 
 fn open(engine: &StorageEngine, disk: &Disk) -> Result<Running, StoreError> {
@@ -106,7 +106,7 @@ impl mks_laws::Engine for Tested {
 /// Adapts the simulated disk of the law checks to the `Files` interface.
 struct OnDisk(Disk);
 
-fn told(error: DiskError) -> FileError {
+fn file_error(error: DiskError) -> FileError {
     match error {
         DiskError::NotFound => FileError::NotFound,
         DiskError::Exists => FileError::Exists,
@@ -116,42 +116,42 @@ fn told(error: DiskError) -> FileError {
 
 impl Files for OnDisk {
     fn names(&self) -> Result<Vec<String>, FileError> {
-        self.0.names().map_err(told)
+        self.0.names().map_err(file_error)
     }
 
     fn create(&self, name: &str) -> Result<(), FileError> {
-        self.0.create(name).map_err(told)
+        self.0.create(name).map_err(file_error)
     }
 
     fn length(&self, name: &str) -> Result<u64, FileError> {
-        self.0.length(name).map_err(told)
+        self.0.length(name).map_err(file_error)
     }
 
     fn read(&self, name: &str, offset: u64, length: u32) -> Result<Vec<u8>, FileError> {
-        self.0.read(name, offset, length).map_err(told)
+        self.0.read(name, offset, length).map_err(file_error)
     }
 
     fn append(&self, name: &str, bytes: &[u8]) -> Result<(), FileError> {
-        self.0.append(name, bytes).map_err(told)
+        self.0.append(name, bytes).map_err(file_error)
     }
 
     fn cut(&self, name: &str, length: u64) -> Result<(), FileError> {
-        self.0.cut(name, length).map_err(told)
+        self.0.cut(name, length).map_err(file_error)
     }
 
     fn rename(&self, name: &str, to: &str) -> Result<(), FileError> {
-        self.0.rename(name, to).map_err(told)
+        self.0.rename(name, to).map_err(file_error)
     }
 
     fn remove(&self, name: &str) -> Result<(), FileError> {
-        self.0.remove(name).map_err(told)
+        self.0.remove(name).map_err(file_error)
     }
 
     fn sync(&self, name: &str) -> Result<(), FileError> {
-        self.0.sync(name).map_err(told)
+        self.0.sync(name).map_err(file_error)
     }
 
     fn sync_names(&self) -> Result<(), FileError> {
-        self.0.sync_names().map_err(told)
+        self.0.sync_names().map_err(file_error)
     }
 }

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 const NAME: &str = "bitcask";
 
 /// The storage engine plugin, shared by all tests. Child processes of the tests share its native code cache.
-static CODE: LazyLock<Components> = LazyLock::new(|| {
+static PLUGINS: LazyLock<Components> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("engines");
     let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).unwrap();
     // Use small segments, so that each test's data spans many segments.
@@ -64,7 +64,7 @@ fn small(engine: Engine, directory: &Path) -> Options {
         cache_bytes: 1 << 20,
         memtable_bytes: 128 << 10,
         reserve_bytes: 0,
-        components: CODE.clone(),
+        components: PLUGINS.clone(),
         ..Options::default()
     }
 }
@@ -81,8 +81,8 @@ fn a_disk_full_of_overwritten_data_accepts_writes_again() {
         let batch = vec![Change::Put { table: Table::Records, key, value }];
         let began = Instant::now();
         while let Err(error) = store.apply(batch.clone(), Durability::Os) {
-            let is_passing = matches!(error, StoreError::Full(_)) && began.elapsed() < Duration::from_secs(60);
-            assert!(is_passing, "write {n}: {error}");
+            let is_transient = matches!(error, StoreError::Full(_)) && began.elapsed() < Duration::from_secs(60);
+            assert!(is_transient, "write {n}: {error}");
             sleep(Duration::from_millis(10));
         }
     }

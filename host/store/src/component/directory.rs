@@ -57,7 +57,7 @@ fn check(name: &str) -> Result<(), FileError> {
     if is_name { Ok(()) } else { Err(FileError::BadName) }
 }
 
-fn told(doing: &str, name: &str, e: &io::Error) -> FileError {
+fn file_error(doing: &str, name: &str, e: &io::Error) -> FileError {
     match e.kind() {
         ErrorKind::NotFound | ErrorKind::UnexpectedEof => FileError::NotFound,
         ErrorKind::AlreadyExists => FileError::Exists,
@@ -84,7 +84,7 @@ impl Directory {
             used.last = uses;
             return Ok(Arc::clone(&used.file));
         }
-        self.add(&mut state, name, OFlags::empty()).map_err(|e| told("open", name, &e))
+        self.add(&mut state, name, OFlags::empty()).map_err(|e| file_error("open", name, &e))
     }
 
     fn add(&self, state: &mut State, name: &str, more: OFlags) -> io::Result<Arc<Opened>> {
@@ -112,7 +112,7 @@ impl Directory {
     /// Syncs all dirty files and directory entries, without blocking reads and writes. After a failure, every later
     /// call fails.
     pub(crate) fn sync_all(&self) -> io::Result<()> {
-        let _turn = lock(&self.syncing);
+        let _syncing = lock(&self.syncing);
         let (files, names) = {
             let mut state = lock(&self.state);
             if state.failed {
@@ -132,13 +132,13 @@ impl Directory {
 
     fn sync_one(&self, name: &str, file: &File) -> Result<(), FileError> {
         // Linux reports a write error to only one of two concurrent fsyncs on a descriptor, so fsyncs are serialized.
-        let _turn = lock(&self.syncing);
+        let _syncing = lock(&self.syncing);
         if lock(&self.state).failed {
             return Err(FileError::Failed);
         }
         file.sync_all().map_err(|e| {
             lock(&self.state).failed = true;
-            told("sync", name, &e)
+            file_error("sync", name, &e)
         })
     }
 }
@@ -150,7 +150,7 @@ impl Files for Directory {
                 Dir::read_from(&self.directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             entries.collect()
         };
-        let mut names = list().map_err(|e| told("list", "", &e))?;
+        let mut names = list().map_err(|e| file_error("list", "", &e))?;
         names.retain(|name| check(name).is_ok());
         names.sort_unstable();
         Ok(names)
@@ -163,7 +163,7 @@ impl Files for Directory {
         }
         let mut state = lock(&self.state);
         state.names_unsynced = true;
-        self.add(&mut state, name, OFlags::CREATE | OFlags::EXCL).map(drop).map_err(|e| told("make", name, &e))
+        self.add(&mut state, name, OFlags::CREATE | OFlags::EXCL).map(drop).map_err(|e| file_error("make", name, &e))
     }
 
     fn length(&self, name: &str) -> Result<u64, FileError> {
@@ -177,7 +177,7 @@ impl Files for Directory {
             return Err(FileError::NotFound);
         }
         let mut bytes = vec![0; length as usize];
-        opened.file.read_exact_at(&mut bytes, offset).map_err(|e| told("read", name, &e))?;
+        opened.file.read_exact_at(&mut bytes, offset).map_err(|e| file_error("read", name, &e))?;
         Ok(bytes)
     }
 
@@ -190,9 +190,9 @@ impl Files for Directory {
             // must not be skipped.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
-            opened.file.set_len(length).map_err(|e| told("cut", name, &e))?;
+            opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
             opened.length.store(length, Ordering::Relaxed);
-            return Err(told("write to", name, &e));
+            return Err(file_error("write to", name, &e));
         }
         opened.length.store(length + bytes.len() as u64, Ordering::Relaxed);
         self.wrote(&opened);
@@ -202,7 +202,7 @@ impl Files for Directory {
     fn cut(&self, name: &str, length: u64) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         if length < opened.length.load(Ordering::Relaxed) {
-            opened.file.set_len(length).map_err(|e| told("cut", name, &e))?;
+            opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
             opened.length.store(length, Ordering::Relaxed);
             self.wrote(&opened);
         }
@@ -212,7 +212,7 @@ impl Files for Directory {
     fn rename(&self, name: &str, to: &str) -> Result<(), FileError> {
         check(name).and_then(|()| check(to))?;
         let mut state = lock(&self.state);
-        renameat(&self.directory, name, &self.directory, to).map_err(|e| told("rename", name, &e.into()))?;
+        renameat(&self.directory, name, &self.directory, to).map_err(|e| file_error("rename", name, &e.into()))?;
         state.names_unsynced = true;
         state.open.remove(to);
         let moved = state.open.remove(name);
@@ -223,7 +223,7 @@ impl Files for Directory {
     fn remove(&self, name: &str) -> Result<(), FileError> {
         check(name)?;
         let mut state = lock(&self.state);
-        unlinkat(&self.directory, name, AtFlags::empty()).map_err(|e| told("remove", name, &e.into()))?;
+        unlinkat(&self.directory, name, AtFlags::empty()).map_err(|e| file_error("remove", name, &e.into()))?;
         state.names_unsynced = true;
         state.open.remove(name);
         Ok(())

@@ -3,7 +3,7 @@
 //! fjall tries to compact only after a flush, and does not retry if the levels are busy at that moment. So level 0 can
 //! stay full. The writers that it blocks then never cause the next flush.
 
-use super::{calm, read_error};
+use super::{catch_corruption, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use mks_logic::port::StoreError;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -36,8 +36,8 @@ fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
     // Fails if a worker of fjall has failed.
     database.persist(PersistMode::Buffer).map_err(|error| read_error(&error))?;
     let strategy = keyspace.config.compaction_strategy.clone();
-    let unseen_below = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-    calm(|| keyspace.tree.compact(strategy, unseen_below).map_err(|error| read_error(&error.into())))
+    let gc_seqno = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+    catch_corruption(|| keyspace.tree.compact(strategy, gc_seqno).map_err(|error| read_error(&error.into())))
 }
 
 #[cfg(test)]

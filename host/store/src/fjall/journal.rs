@@ -108,14 +108,14 @@ fn item(source: &mut impl Read, hash: &mut Xxh3) -> io::Result<Option<u64>> {
             hash.update(&sizes);
             let [_, _, k0, k1, _, _, _, _, s0, s1, s2, s3] = sizes;
             let bytes = u64::from(u16::from_le_bytes([k0, k1])) + u64::from(u32::from_le_bytes([s0, s1, s2, s3]));
-            Ok(feed(source, hash, bytes)?.then_some(21 + bytes))
+            Ok(hash_bytes(source, hash, bytes)?.then_some(21 + bytes))
         }
         _ => Ok(None),
     }
 }
 
 /// Hashes the next `bytes` bytes in small chunks. Returns false if the journal ends first.
-fn feed(source: &mut impl Read, hash: &mut Xxh3, mut bytes: u64) -> io::Result<bool> {
+fn hash_bytes(source: &mut impl Read, hash: &mut Xxh3, mut bytes: u64) -> io::Result<bool> {
     let mut piece = [0; 4096];
     while bytes > 0 {
         let wanted = piece.len().min(usize::try_from(bytes).unwrap_or(usize::MAX));

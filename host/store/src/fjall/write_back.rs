@@ -80,18 +80,18 @@ const fn write_range(_: &File, _: u64, _: u64) {}
 
 /// A compaction filter that keeps every entry. It paces the compaction by waiting for write-back after each piece.
 #[derive(Clone)]
-pub(super) struct Pace {
+pub(super) struct PacingFilter {
     files: Arc<WriteBack>,
     bytes: u64,
 }
 
-impl Pace {
+impl PacingFilter {
     pub(super) const fn new(files: Arc<WriteBack>) -> Self {
         Self { files, bytes: 0 }
     }
 }
 
-impl Factory for Pace {
+impl Factory for PacingFilter {
     fn name(&self) -> &'static str {
         "pace"
     }
@@ -101,7 +101,7 @@ impl Factory for Pace {
     }
 }
 
-impl CompactionFilter for Pace {
+impl CompactionFilter for PacingFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         self.bytes += (item.key().len() + item.value()?.len()) as u64;
         if self.bytes >= PIECE_BYTES {

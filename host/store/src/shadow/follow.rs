@@ -8,17 +8,17 @@
 //! A comparison takes a snapshot of the primary and the number of queued batches together, under the write lock. The
 //! shadow applies exactly that many batches before its own snapshot. So replication lag never shows as a difference.
 
-use super::{Next, Second, Shared, leave_mark};
-use crate::compare::{self, Place, Side, page};
-use crate::directory::{Home, Marker};
-use crate::engine::{Engine, KEYS_END, wait_for};
+use super::{Next, ShadowSetup, Shared, write_mark};
+use crate::beacons::Beacons;
+use crate::compare::{self, Cursor, Side, page};
+use crate::directory::{Marker, StoreDirectory};
+use crate::engine::{Engine, KEYS_END, wait_for_capacity};
 use crate::error::OpenError;
 use crate::files;
-use crate::floor::Floor;
-use crate::line::Line;
 use crate::mutex::lock;
-use crate::room::{Need, Room};
-use crate::stack::Asked;
+use crate::space::{SpaceClass, SpaceMonitor};
+use crate::stack::Requested;
+use crate::writer_state::WriterState;
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, ShadowState, StoreError};
 use std::any::Any;
@@ -31,21 +31,21 @@ use std::time::{Duration, Instant};
 const PAGE_BYTES: u64 = 1 << 20;
 
 /// Runs the shadow until `store` is closed or the shadow fails.
-pub(super) fn run(second: &Second, store: &dyn Engine, line: &Mutex<Line>, shared: &Shared) {
-    let room = Room::new(second.directory.clone(), second.reserve_bytes);
-    let follow = || Follower::open(second, (store, line), shared, &room)?.follow();
+pub(super) fn run(setup: &ShadowSetup, store: &dyn Engine, write_lock: &Mutex<WriterState>, shared: &Shared) {
+    let space = SpaceMonitor::new(setup.directory.clone(), setup.reserve_bytes);
+    let follow = || Follower::open(setup, (store, write_lock), shared, &space)?.follow();
     // The engine on trial may panic, which must not affect the primary store.
     let followed = catch_unwind(AssertUnwindSafe(follow)).unwrap_or_else(|panic| Err(panicked(&*panic)));
     if let Err(reason) = followed {
-        shared.end(ShadowState::Failed, &reason);
+        shared.stop(ShadowState::Failed, &reason);
     }
     let mut queue = lock(&shared.queue);
     (queue.bytes, queue.batches) = Default::default();
     drop(queue);
     let has_ended = lock(&shared.stats).state.has_ended();
     // If the disk is short of space, free it for the primary store. Otherwise keep the shadow's files for debugging.
-    if has_ended && room.is_short() {
-        let live = Home { directory: &second.directory }.live();
+    if has_ended && space.was_below_reserve() {
+        let live = StoreDirectory { directory: &setup.directory }.live();
         drop(
             fs::remove_dir_all(live)
                 .inspect_err(|e| tracing::error!("the files of the shadow engine can't be removed: {e}")),
@@ -59,7 +59,7 @@ fn panicked(panic: &(dyn Any + Send)) -> String {
 }
 
 /// Formats an error of the shadow. The usual message would advise actions that only apply to the primary store.
-fn plain(e: StoreError) -> String {
+fn describe(e: StoreError) -> String {
     match e {
         StoreError::Full(why) => format!("the disk is full: {why}"),
         StoreError::Corrupt(why) => format!("it is damaged: {why}"),
@@ -67,7 +67,7 @@ fn plain(e: StoreError) -> String {
     }
 }
 
-fn plain_open(e: OpenError) -> String {
+fn describe_open(e: OpenError) -> String {
     match e {
         OpenError::Corrupt { why, .. } => format!("it is damaged: {why}"),
         OpenError::Io { why, .. } => why,
@@ -75,22 +75,22 @@ fn plain_open(e: OpenError) -> String {
     }
 }
 
-fn of_store(e: &StoreError) -> String {
+fn describe_primary(e: &StoreError) -> String {
     format!("the store itself could not be read: {e}")
 }
 
 struct Follower<'a> {
-    second: &'a Second,
+    setup: &'a ShadowSetup,
     store: &'a dyn Engine,
-    line: &'a Mutex<Line>,
+    write_lock: &'a Mutex<WriterState>,
     shared: &'a Shared,
-    room: &'a Room,
+    space: &'a SpaceMonitor,
     engine: Box<dyn Engine>,
-    floor: Floor,
+    beacons: Beacons,
     /// Position of the backfill, or `None` if it is complete.
-    filling: Option<Place>,
+    filling: Option<Cursor>,
     /// Position of the next comparison.
-    place: Place,
+    cursor: Cursor,
     /// When the next page is backfilled or compared.
     due: Instant,
     applied: u64,
@@ -98,25 +98,25 @@ struct Follower<'a> {
 
 impl<'a> Follower<'a> {
     fn open(
-        second: &'a Second,
-        (store, line): (&'a dyn Engine, &'a Mutex<Line>),
+        setup: &'a ShadowSetup,
+        (store, write_lock): (&'a dyn Engine, &'a Mutex<WriterState>),
         shared: &'a Shared,
-        room: &'a Room,
+        space: &'a SpaceMonitor,
     ) -> Result<Self, String> {
-        let home = Home { directory: &second.directory };
-        let asked = Asked { options: &second.options.engine, adapters: &second.adapters };
-        if !second.even {
-            make_anew(&home, asked, store, (room, second.reserve_bytes))?;
+        let home = StoreDirectory { directory: &setup.directory };
+        let asked = Requested { options: &setup.options.engine, adapters: &setup.adapters };
+        if !setup.in_sync {
+            recreate(&home, asked, store, (space, setup.reserve_bytes))?;
         }
-        let made = Marker::read(&home, &home.live()).map_err(plain_open)?;
-        let (engine, floor) = home.start(&home.live(), &made, asked.options).map_err(plain_open)?;
-        let (filling, state) = match second.even {
+        let marker = Marker::read(&home, &home.live()).map_err(describe_open)?;
+        let (engine, beacons) = home.start(&home.live(), &marker, asked.options).map_err(describe_open)?;
+        let (filling, state) = match setup.in_sync {
             true => (None, ShadowState::Following),
-            false => (Some(Place::default()), ShadowState::Filling),
+            false => (Some(Cursor::default()), ShadowState::Filling),
         };
-        shared.reached(state);
-        let (place, due) = (Place::default(), Instant::now());
-        Ok(Self { second, store, line, shared, room, engine, floor, filling, place, due, applied: 0 })
+        shared.set_state(state);
+        let (cursor, due) = (Cursor::default(), Instant::now());
+        Ok(Self { setup, store, write_lock, shared, space, engine, beacons, filling, cursor, due, applied: 0 })
     }
 
     fn follow(mut self) -> Result<(), String> {
@@ -130,15 +130,15 @@ impl<'a> Follower<'a> {
             if self.filling.is_some() && self.shared.is_closing() {
                 return Ok(());
             }
-            if Instant::now() < self.due || self.shared.is_pressed() {
+            if Instant::now() < self.due || self.shared.is_backlogged() {
                 continue;
             }
             let pause = match self.filling.take() {
-                Some(place) => self.fill(place)?,
+                Some(cursor) => self.fill(cursor)?,
                 None => self.compare()?,
             };
             let disk_bytes = self.engine.disk_bytes();
-            self.shared.note(|stats| stats.disk_bytes = disk_bytes);
+            self.shared.update_stats(|stats| stats.disk_bytes = disk_bytes);
             self.due = Instant::now() + pause;
         }
     }
@@ -146,7 +146,7 @@ impl<'a> Follower<'a> {
     fn apply(&mut self, batch: Batch, bytes: u64) -> Result<(), String> {
         let took = self.write(batch, bytes)?;
         self.applied += 1;
-        self.shared.note(|stats| {
+        self.shared.update_stats(|stats| {
             stats.batches = self.applied;
             stats.write_ns += took.as_nanos() as u64;
         });
@@ -154,88 +154,88 @@ impl<'a> Follower<'a> {
     }
 
     fn write(&self, batch: Batch, bytes: u64) -> Result<Duration, String> {
-        self.room.ask(bytes, Need::Data).map_err(plain)?;
-        wait_for(&*self.engine).map_err(plain)?;
+        self.space.admit(bytes, SpaceClass::Data).map_err(describe)?;
+        wait_for_capacity(&*self.engine).map_err(describe)?;
         let began = Instant::now();
-        self.engine.write(batch).map_err(plain)?;
+        self.engine.write(batch).map_err(describe)?;
         Ok(began.elapsed())
     }
 
     /// Copies one page from the primary store to the shadow. Returns the pause before the next page.
-    fn fill(&mut self, mut place: Place) -> Result<Duration, String> {
-        let Some(table) = place.table() else {
-            self.shared.reached(ShadowState::Following);
+    fn fill(&mut self, mut cursor: Cursor) -> Result<Duration, String> {
+        let Some(table) = cursor.table() else {
+            self.shared.set_state(ShadowState::Following);
             tracing::info!("the shadow engine {} has all data of the store, and follows it", self.engine.name());
             return Ok(Duration::ZERO);
         };
-        let copied = page(self.store, table, place.start(), PAGE_BYTES).map_err(|e| of_store(&e))?;
+        let copied = page(self.store, table, cursor.start(), PAGE_BYTES).map_err(|e| describe_primary(&e))?;
         let (bytes, entries) = (copied.bytes, copied.entries.len() as u64);
         let mut batch: Batch =
             copied.entries.into_iter().map(|(key, value)| Change::Put { table, key, value }).collect();
         if copied.last.is_none()
-            && let Some(value) = self.store.get(table, KEYS_END).map_err(|e| of_store(&e))?
+            && let Some(value) = self.store.get(table, KEYS_END).map_err(|e| describe_primary(&e))?
         {
             batch.push(Change::Put { table, key: Bytes::from_static(KEYS_END), value });
         }
         self.write(batch, bytes)?;
-        self.shared.note(|stats| stats.filled += entries);
-        place.go_behind(copied.last.as_deref());
-        self.filling = Some(place);
-        Ok(Duration::from_secs_f64(bytes as f64 / self.second.options.fill_bytes_per_second.max(1) as f64))
+        self.shared.update_stats(|stats| stats.filled += entries);
+        cursor.advance(copied.last.as_deref());
+        self.filling = Some(cursor);
+        Ok(Duration::from_secs_f64(bytes as f64 / self.setup.options.fill_bytes_per_second.max(1) as f64))
     }
 
     /// Compares a page, and returns how long to wait before the next one.
     fn compare(&mut self) -> Result<Duration, String> {
         let (view, offered) = {
-            let _line = lock(self.line);
+            let _writer = lock(self.write_lock);
             (self.store.view(), lock(&self.shared.queue).offered)
         };
         while self.applied < offered {
             let Next::Apply(batch, bytes) = self.shared.next(Instant::now()) else { return Ok(Duration::ZERO) };
             self.apply(batch, bytes)?;
         }
-        if self.place.table().is_none() {
-            self.place = Place::default();
+        if self.cursor.table().is_none() {
+            self.cursor = Cursor::default();
         }
-        let compared = compare::compare(&*view, &*self.engine.view(), &mut self.place, PAGE_BYTES);
+        let compared = compare::compare(&*view, &*self.engine.view(), &mut self.cursor, PAGE_BYTES);
         self.shared.compared(compared.map_err(|(side, e)| match side {
-            Side::Store => of_store(&e),
-            Side::Shadow => plain(e),
+            Side::Store => describe_primary(&e),
+            Side::Shadow => describe(e),
         })?);
-        Ok(self.second.options.compare_every)
+        Ok(self.setup.options.compare_every)
     }
 
     /// Syncs the shadow and writes the mark, if the primary store closed cleanly and the backfill is complete.
     fn close(self, beacon: Option<u64>) -> Result<(), String> {
         let (Some(beacon), None) = (beacon, &self.filling) else { return Ok(()) };
-        self.engine.sync().map_err(plain)?;
-        self.floor.raise(beacon);
+        self.engine.sync().map_err(describe)?;
+        self.beacons.mark_synced(beacon);
         drop(self.engine);
         // The mark vouches for all files of the shadow, so they must be durable first.
-        let live = Home { directory: &self.second.directory }.live();
-        files::sync_tree(&live).and_then(|()| leave_mark(&self.second.directory, beacon)).map_err(|e| e.to_string())
+        let live = StoreDirectory { directory: &self.setup.directory }.live();
+        files::sync_tree(&live).and_then(|()| write_mark(&self.setup.directory, beacon)).map_err(|e| e.to_string())
     }
 }
 
 /// Replaces any existing shadow store with an empty one. Fails if the disk has no space for a copy of the primary
 /// store.
-fn make_anew(
-    home: &Home<'_>,
-    asked: Asked<'_>,
+fn recreate(
+    home: &StoreDirectory<'_>,
+    asked: Requested<'_>,
     store: &dyn Engine,
-    (room, reserve): (&Room, u64),
+    (space, reserve): (&SpaceMonitor, u64),
 ) -> Result<(), String> {
     let live = home.live();
     files::make_directories(home.directory).map_err(|e| e.to_string())?;
-    if home.has(&live).map_err(plain_open)? {
+    if home.exists(&live).map_err(describe_open)? {
         fs::remove_dir_all(&live).map_err(|e| e.to_string())?;
     }
-    let (needed, free) = (store.disk_bytes(), room.free().map_err(plain)?);
+    let (needed, free) = (store.disk_bytes(), space.free().map_err(describe)?);
     if free < needed.saturating_add(reserve) {
         return Err(format!(
             "the disk has no room for it: a copy of the store needs {needed} bytes and a reserve of {reserve} bytes, \
              and {free} bytes are free"
         ));
     }
-    home.build(asked, |_| Ok(())).and_then(|()| home.rename(&home.building(), &live)).map_err(plain_open)
+    home.build(asked, |_| Ok(())).and_then(|()| home.rename(&home.building(), &live)).map_err(describe_open)
 }

@@ -9,7 +9,7 @@ use mks_logic::port::{
 };
 use mks_logic::replica::scrub::QUARANTINE;
 use mks_store::conformance::{self, contents};
-use mks_store::{Adapters, BUILT, Engine, OpenError, Stack, open, open_watched, stack_of};
+use mks_store::{Adapters, BUILT, Engine, OpenError, Stack, open, open_with_progress, stack_of};
 use std::cell::RefCell;
 use std::fs;
 use std::ops::ControlFlow;
@@ -61,7 +61,7 @@ impl Mask {
     }
 }
 
-fn sum(bytes: &[u8]) -> u8 {
+fn checksum(bytes: &[u8]) -> u8 {
     bytes.iter().fold(7, |sum, byte| sum.rotate_left(3) ^ byte)
 }
 
@@ -74,7 +74,7 @@ impl Adapt for Mask {
         self.each(rows, |name, value| {
             let mut packed = vec![self.mask];
             packed.extend(value.iter().map(|byte| byte ^ self.mask));
-            packed.push(sum(name) ^ sum(value));
+            packed.push(checksum(name) ^ checksum(value));
             packed
         })
     }
@@ -87,7 +87,7 @@ impl Adapt for Mask {
                 return Vec::new();
             };
             let mut value: Vec<u8> = middle.iter().map(|byte| byte ^ self.mask).collect();
-            outcomes.push(match (*mask == self.mask, sum(name) ^ sum(&value) == *check) {
+            outcomes.push(match (*mask == self.mask, checksum(name) ^ checksum(&value) == *check) {
                 (false, _) => Unpacked::Foreign,
                 (true, false) => Unpacked::Damaged,
                 (true, true) => Unpacked::Whole,
@@ -107,7 +107,7 @@ fn behind(chain: &[&Arc<Mask>]) -> Adapters {
 }
 
 fn opened(engine: Engine, directory: &Path, adapters: &Adapters) -> Arc<dyn Store> {
-    open_watched(&small(engine, directory), adapters, &mut |_| true).unwrap()
+    open_with_progress(&small(engine, directory), adapters, &mut |_| true).unwrap()
 }
 
 fn put(table: Table, key: &'static str, value: impl Into<Bytes>) -> Change {
@@ -240,7 +240,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
         // Bypass the adapters: overwrite `b` with the stored value of `c`, and `a` with garbage.
-        disguised(directory.path(), |store| {
+        without_adapters(directory.path(), |store| {
             let c = store.get(Table::Records, b"c").unwrap().unwrap();
             let batch = vec![put(Table::Records, "b", c), put(Table::Records, "a", "\u{1}")];
             store.apply(batch, Durability::Sync).unwrap();
@@ -257,7 +257,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
 }
 
 /// Runs `work` on the raw store, by temporarily removing the adapters from its marker file.
-fn disguised(directory: &Path, work: impl FnOnce(&dyn Store)) {
+fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
     let engine: Engine = text.split_once("engine = ").unwrap().1.lines().next().unwrap().parse().unwrap();
@@ -279,14 +279,14 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
         // Flip a bit in the mask byte, which acts as the adapter's key id. It follows the format byte and the length.
-        let mut turned = Vec::new();
-        disguised(directory.path(), |store| {
-            turned = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
-            turned[2] ^= 2;
-            store.apply(vec![put(Table::Records, "b", turned.clone())], Durability::Sync).unwrap();
+        let mut flipped = Vec::new();
+        without_adapters(directory.path(), |store| {
+            flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
+            flipped[2] ^= 2;
+            store.apply(vec![put(Table::Records, "b", flipped.clone())], Durability::Sync).unwrap();
         });
         let store = opened(engine, directory.path(), &adapters);
-        let kept = [&[UNREADABLE][..], &turned].concat();
+        let kept = [&[UNREADABLE][..], &flipped].concat();
         let value = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec());
         let expected = [value(b"a", b"a"), value(b"b", &kept), value(b"c", b"c")];
         assert_eq!(pairs(&*store, Table::Records), expected);
@@ -309,16 +309,18 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
         let stacks = [(vec![&one], vec![]), (vec![&two, &one], vec![]), (vec![&two], vec![&one]), (vec![], vec![&two])];
         for (chain, earlier) in &stacks {
             let adapters = Adapters { earlier: behind(earlier).chain, ..behind(chain) };
-            let mut told = None;
+            let mut progress = None;
             let options = small(engine, directory.path());
-            let store = open_watched(&options, &adapters, &mut |swapping| told.replace(swapping).is_none_or(|_| true));
+            let store = open_with_progress(&options, &adapters, &mut |swapping| {
+                progress.replace(swapping).is_none_or(|_| true)
+            });
             assert_eq!(contents(&*store.unwrap()), before);
             let forms: Box<[String]> = chain.iter().map(|mask| mask.form.clone()).collect();
-            assert_eq!(told.expect("a copy").to, Stack { engine, forms: forms.clone() });
+            assert_eq!(progress.expect("a copy").to, Stack { engine, forms: forms.clone() });
             assert_eq!(stack_of(directory.path()).unwrap(), Some(Stack { engine, forms }));
             // Reopening with the same chain copies nothing.
             let mut copied = false;
-            let again = open_watched(&options, &adapters, &mut |_| {
+            let again = open_with_progress(&options, &adapters, &mut |_| {
                 copied = true;
                 true
             });
@@ -368,7 +370,8 @@ fn a_chain_that_cannot_read_the_store_is_rejected_with_advice() {
     store.apply(vec![put(Table::Records, "a", "value")], Durability::Sync).unwrap();
     drop(store);
     for adapters in [Adapters::default(), behind(&[&Mask::new(1)]), behind(&[&Mask::new(1), &Mask::new(3)])] {
-        let refused = open_watched(&small(Engine::Fjall, directory.path()), &adapters, &mut |_| true).err().unwrap();
+        let refused =
+            open_with_progress(&small(Engine::Fjall, directory.path()), &adapters, &mut |_| true).err().unwrap();
         assert!(matches!(&refused, OpenError::NoReader { .. }), "{refused}");
         let text = refused.to_string();
         assert!(text.contains("mask/1, mask/2") && text.contains("storage.previous_adapters"), "{text}");

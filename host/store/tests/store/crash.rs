@@ -30,7 +30,7 @@ fn acknowledged_writes_survive_kill_9() {
 #[test]
 fn a_kill_during_creation_leaves_a_directory_that_opens() {
     for engine in durable() {
-        let mut unborn = 0;
+        let mut early_kills = 0;
         for round in 0..rounds(engine, 30) {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("store");
@@ -38,15 +38,15 @@ fn a_kill_during_creation_leaves_a_directory_that_opens() {
             // Wait for the first directory. The delay after it sweeps the kill from before the first file to after the
             // first batches.
             while !path.join("building").exists() && !path.join("live").exists() {
-                assert!(writer.runs(), "{engine}: the writer ended before its first file, in round {round}");
+                assert!(writer.is_running(), "{engine}: the writer ended before its first file, in round {round}");
                 sleep(Duration::from_micros(100));
             }
             sleep(Duration::from_micros(u64::from(round) * 700));
             let acked = writer.kill();
-            unborn += u32::from(!path.join("live").exists());
+            early_kills += u32::from(!path.join("live").exists());
             let store = open(&small(engine, &path)).unwrap();
             Model::default().check(&*store, acked);
         }
-        println!("{engine}: {unborn} of {} kills came before the store was created", rounds(engine, 30));
+        println!("{engine}: {early_kills} of {} kills came before the store was created", rounds(engine, 30));
     }
 }

@@ -55,7 +55,7 @@ fn damages(path: &Path) -> Vec<(String, Option<Vec<u8>>)> {
 }
 
 /// Opens the corrupted store and reads all of it. Asserts that any error is of a kind that corruption may cause.
-fn look(engine: Engine, directory: &Path) -> Result<Contents, String> {
+fn open_and_read(engine: Engine, directory: &Path) -> Result<Contents, String> {
     let store = open(&small(engine, directory)).map_err(|e| {
         let other_engine = matches!(e, OpenError::WrongEngine { .. } | OpenError::NoComponent { .. });
         let typed = other_engine || matches!(e, OpenError::Corrupt { .. } | OpenError::FutureFormat { .. });
@@ -88,7 +88,7 @@ fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
                     Some(bytes) => fs::write(victim.path().join(name), bytes).unwrap(),
                     None => fs::remove_file(victim.path().join(name)).unwrap(),
                 }
-                match look(engine, victim.path()) {
+                match open_and_read(engine, victim.path()) {
                     Ok(found) if found == whole => harmless += 1,
                     Ok(_) => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
                     Err(_) => noticed += 1,

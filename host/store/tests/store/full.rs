@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const DISK_BYTES: u64 = 96 << 20;
 const RESERVE_BYTES: u64 = 32 << 20;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(10);
 
 /// A small tmpfs that is unmounted on drop.
@@ -119,7 +119,7 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         }
         let begun = Instant::now();
         let refused = loop {
-            assert!(begun.elapsed() < PATIENCE, "{engine}: the full disk is not noticed");
+            assert!(begun.elapsed() < TIMEOUT, "{engine}: the full disk is not noticed");
             match store.apply(history::batch(n + 1), Durability::Os) {
                 Ok(()) => n += 1,
                 Err(refused) => break refused,
@@ -131,11 +131,11 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         // Rewrite an existing log entry, so that the contents still match the model.
         let entry =
             history::batch(n).into_iter().find(|change| matches!(change, Change::Put { table: Table::Log, .. }));
-        let note = || entry.iter().cloned().collect();
-        store.apply(note(), Durability::Sync).expect("the epoch log is still writable");
+        let log_write = || entry.iter().cloned().collect();
+        store.apply(log_write(), Durability::Sync).expect("the epoch log is still writable");
         drop(store);
         store = open(&options).expect("a node starts on a full disk");
-        store.apply(note(), Durability::Sync).expect("the epoch log is still writable");
+        store.apply(log_write(), Durability::Sync).expect("the epoch log is still writable");
         model.check(&*store, n);
         let begun = Instant::now();
         let full = loop {
@@ -143,8 +143,8 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
             while free(&disk.path) > 0 {
                 grow(&ballast);
             }
-            match store.apply(note(), Durability::Sync) {
-                Ok(()) => assert!(begun.elapsed() < PATIENCE, "{engine}: log writes succeed on a full disk"),
+            match store.apply(log_write(), Durability::Sync) {
+                Ok(()) => assert!(begun.elapsed() < TIMEOUT, "{engine}: log writes succeed on a full disk"),
                 Err(full) => break full,
             }
         };

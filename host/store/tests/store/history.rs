@@ -73,7 +73,7 @@ impl Model {
         assert!(last >= acked, "batch {acked} was acknowledged, the store ends with batch {last}");
         while self.batches < last {
             self.batches += 1;
-            conformance::play(&mut self.contents, &batch(self.batches));
+            conformance::apply_to_model(&mut self.contents, &batch(self.batches));
         }
         let found = conformance::contents(store);
         if found != self.contents {
@@ -128,7 +128,7 @@ impl Writer {
     }
 
     /// Whether the process has not ended yet.
-    pub(crate) fn runs(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
 

@@ -8,7 +8,7 @@ mod crash;
 mod damage;
 mod full;
 mod history;
-mod opening;
+mod open;
 #[cfg(target_os = "linux")]
 mod power;
 #[cfg(target_os = "linux")]

@@ -140,14 +140,14 @@ fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
         let synced = thread::scope(|scope| {
             // This writer runs until the store stops. It triggers a flush, before which fjall syncs its journal.
             let writer = scope.spawn(|| (2..10_000).find(|n| store.apply(history::batch(*n), Durability::Os).is_err()));
-            while !disk.holds_any() {
+            while !disk.has_held_syncs() {
                 assert!(!writer.is_finished(), "{engine}: nothing is flushed");
                 sleep(Duration::from_millis(1));
             }
             let synced = scope.spawn(|| store.apply(Vec::new(), Durability::Sync));
             // Give the durable write time to block too.
             sleep(Duration::from_millis(200));
-            disk.lose_held();
+            disk.fail_held_syncs();
             synced.join().unwrap()
         });
         assert!(matches!(synced, Err(StoreError::Fatal(_))), "{engine}: {synced:?}");

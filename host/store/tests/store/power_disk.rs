@@ -31,7 +31,7 @@ const TTL: Duration = Duration::ZERO;
 #[derive(Clone, Default)]
 struct Directory {
     live: BTreeMap<OsString, u64>,
-    kept: BTreeMap<OsString, u64>,
+    durable: BTreeMap<OsString, u64>,
 }
 
 #[derive(Clone)]
@@ -41,7 +41,7 @@ enum Node {
 }
 
 /// A power cut that [`PowerDisk::cut_at_rename`] has scheduled.
-struct Plan {
+struct ScheduledCut {
     renames: u32,
     after: bool,
     torn: bool,
@@ -51,14 +51,14 @@ struct State {
     nodes: HashMap<u64, Node>,
     next: u64,
     power: bool,
-    plan: Option<Plan>,
+    plan: Option<ScheduledCut>,
     syncs_fail: bool,
     /// The blocked fsync calls with their file handles. `Some` while [`PowerDisk::hold_syncs`] is in effect.
     held: Option<Vec<(FileHandle, ReplyEmpty)>>,
     /// Number of files opened so far, which is also the last file handle.
     opened: u64,
     /// File handles whose next fsync fails, because [`PowerDisk::fail_held_syncs`] has simulated a write-back error.
-    untold: BTreeSet<u64>,
+    pending_errors: BTreeSet<u64>,
     /// Inodes of unlinked files, which may still be open.
     removed: BTreeSet<u64>,
     /// Whether the fsync of a new file also persists its directory entry.
@@ -114,7 +114,7 @@ impl State {
         })
     }
 
-    fn look_up(&mut self, parent: INodeNo, name: &OsStr) -> Answer<INodeNo> {
+    fn find(&mut self, parent: INodeNo, name: &OsStr) -> Answer<INodeNo> {
         self.directory(parent)?.live.get(name).map(|&ino| INodeNo(ino)).ok_or(Errno::ENOENT)
     }
 
@@ -131,7 +131,7 @@ impl State {
     }
 
     fn remove(&mut self, parent: INodeNo, name: &OsStr) -> Answer<()> {
-        let ino = self.look_up(parent, name)?;
+        let ino = self.find(parent, name)?;
         if matches!(self.node(ino)?, Node::Directory(directory) if !directory.live.is_empty()) {
             return Err(Errno::ENOTEMPTY);
         }
@@ -141,22 +141,22 @@ impl State {
     }
 
     fn rename(&mut self, parent: INodeNo, name: &OsStr, to: INodeNo, as_name: &OsStr) -> Answer<()> {
-        let ino = self.look_up(parent, name)?;
+        let ino = self.find(parent, name)?;
         let planned = self.take_plan(ino);
-        if let Some(Plan { after: false, torn, .. }) = planned {
+        if let Some(ScheduledCut { after: false, torn, .. }) = planned {
             self.cut(torn);
         }
         self.directory(to)?;
         self.directory(parent)?.live.remove(name);
         self.directory(to)?.live.insert(as_name.to_owned(), ino.0);
-        if let Some(Plan { after: true, torn, .. }) = planned {
+        if let Some(ScheduledCut { after: true, torn, .. }) = planned {
             self.cut(torn);
         }
         Ok(())
     }
 
     /// Counts the rename of `ino` if it is a directory, and returns the scheduled cut if that is due.
-    fn take_plan(&mut self, ino: INodeNo) -> Option<Plan> {
+    fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan
         {
@@ -176,7 +176,7 @@ impl State {
             for (_, node) in all {
                 match node {
                     Node::File(file) => file.tear(&mut || Self::coin(random)),
-                    Node::Directory(directory) => directory.kept = directory.live.clone(),
+                    Node::Directory(directory) => directory.durable = directory.live.clone(),
                 }
             }
         }
@@ -207,7 +207,7 @@ impl State {
         let mut named = None;
         for (&parent, node) in &self.nodes {
             let Node::Directory(directory) = node else { continue };
-            if directory.kept.values().any(|&kept| kept == ino) {
+            if directory.durable.values().any(|&kept| kept == ino) {
                 return;
             }
             let name = directory.live.iter().find(|(_, live)| **live == ino).map(|(name, _)| name.clone());
@@ -216,7 +216,7 @@ impl State {
         if let Some((parent, name)) = named
             && let Ok(directory) = self.directory(INodeNo(parent))
         {
-            directory.kept.insert(name, ino);
+            directory.durable.insert(name, ino);
         }
     }
 
@@ -247,7 +247,7 @@ impl PowerDisk {
         let nodes = HashMap::from([(ROOT, Node::Directory(Directory::default()))]);
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let (power, plan, syncs_fail, held, keeps_new_names) = (true, None, false, None, false);
-        let (next, opened, untold) = (ROOT + 1, 0, BTreeSet::new());
+        let (next, opened, pending_errors) = (ROOT + 1, 0, BTreeSet::new());
         Self(Arc::new(Mutex::new(State {
             nodes,
             next,
@@ -256,7 +256,7 @@ impl PowerDisk {
             syncs_fail,
             held,
             opened,
-            untold,
+            pending_errors,
             removed: BTreeSet::new(),
             keeps_new_names,
             random,
@@ -292,7 +292,7 @@ impl PowerDisk {
     /// Schedules a power cut at the `renames`th next rename of a directory: just before it, or just after it if `after`
     /// is set.
     pub(crate) fn cut_at_rename(&self, renames: u32, after: bool, torn: bool) {
-        self.state().plan = Some(Plan { renames, after, torn });
+        self.state().plan = Some(ScheduledCut { renames, after, torn });
     }
 
     /// Cuts the power so that only the file named `lost` loses its unsynced data.
@@ -306,7 +306,7 @@ impl PowerDisk {
         for (_, node) in state.nodes.iter_mut().filter(|(ino, _)| **ino != lost) {
             match node {
                 Node::File(file) => file.sync(),
-                Node::Directory(directory) => directory.kept = directory.live.clone(),
+                Node::Directory(directory) => directory.durable = directory.live.clone(),
             }
         }
         state.cut(false);
@@ -318,18 +318,18 @@ impl PowerDisk {
     }
 
     /// Whether an fsync call is blocked.
-    pub(crate) fn holds_any(&self) -> bool {
+    pub(crate) fn has_held_syncs(&self) -> bool {
         self.state().held.as_ref().is_some_and(|held| !held.is_empty())
     }
 
     /// Fails the blocked fsync calls and stops blocking. As on Linux, every other open file reports the error once, at
     /// its next fsync.
-    pub(crate) fn lose_held(&self) {
+    pub(crate) fn fail_held_syncs(&self) {
         let mut state = self.state();
-        state.untold = (1..=state.opened).collect();
+        state.pending_errors = (1..=state.opened).collect();
         let held = state.held.take();
         for (handle, reply) in held.into_iter().flatten() {
-            state.untold.remove(&handle.0);
+            state.pending_errors.remove(&handle.0);
             reply.error(Errno::EIO);
         }
     }
@@ -346,11 +346,11 @@ impl PowerDisk {
         while let Some(ino) = rest.pop() {
             let node = match state.nodes.get(&ino).cloned() {
                 Some(Node::File(file)) => {
-                    Node::File(File { live: file.kept.clone(), kept: file.kept, dirty: BTreeSet::new() })
+                    Node::File(File { live: file.durable.clone(), durable: file.durable, dirty: BTreeSet::new() })
                 }
                 Some(Node::Directory(directory)) => {
-                    rest.extend(directory.kept.values());
-                    Node::Directory(Directory { live: directory.kept.clone(), kept: directory.kept })
+                    rest.extend(directory.durable.values());
+                    Node::Directory(Directory { live: directory.durable.clone(), durable: directory.durable })
                 }
                 None => continue,
             };
@@ -389,7 +389,7 @@ impl PowerDisk {
 impl Filesystem for PowerDisk {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let mut state = self.state();
-        let found = state.look_up(parent, name).and_then(|ino| state.attributes(ino));
+        let found = state.find(parent, name).and_then(|ino| state.attributes(ino));
         self.entry(found, reply);
     }
 
@@ -500,14 +500,14 @@ impl Filesystem for PowerDisk {
         if let Some(held) = &mut state.held {
             return held.push((handle, reply));
         }
-        let outcome = if state.untold.remove(&handle.0) { Err(Errno::EIO) } else { state.sync(ino) };
+        let outcome = if state.pending_errors.remove(&handle.0) { Err(Errno::EIO) } else { state.sync(ino) };
         self.done(outcome, reply);
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
         let mut state = self.state();
         let outcome = state.may_sync().and_then(|()| state.directory(ino));
-        let outcome = outcome.map(|directory| directory.kept = directory.live.clone());
+        let outcome = outcome.map(|directory| directory.durable = directory.live.clone());
         self.done(outcome, reply);
     }
 

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use mks_logic::port::{Change, Durability, ShadowState, ShadowStats, Store, Table};
 use mks_store::conformance::{self, contents};
 use mks_store::{
-    BUILT, Engine, How, OpenError, Options, ShadowOptions, Verified, migrate, open, open_watched, promote, verify,
+    BUILT, DifferenceKind, Engine, OpenError, Options, ShadowOptions, Verified, migrate, open, open_with_progress,
+    promote, verify,
 };
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -73,13 +74,13 @@ fn assert_same(options: &Options) -> u64 {
     verified.entries()
 }
 
-fn assert_not_even(options: &Options) {
+fn assert_not_in_sync(options: &Options) {
     let refused = verify(options, &mut |_| {}).expect_err("there is nothing to compare");
-    assert!(matches!(refused, OpenError::ShadowNotEven { .. }), "{refused}");
+    assert!(matches!(refused, OpenError::ShadowNotInSync { .. }), "{refused}");
 }
 
 /// Applies the next batches of the history, up to batch `to`.
-fn go_on(store: &dyn Store, to: u64) {
+fn write_until(store: &dyn Store, to: u64) {
     for n in last(store) + 1..=to {
         store.apply(batch(n), Durability::Os).unwrap();
     }
@@ -105,12 +106,12 @@ fn every_engine_passes_the_conformance_suite_with_an_identical_shadow() {
 fn a_shadow_needs_no_backfill_after_a_clean_restart() {
     for pair in pairs() {
         let directory = tempfile::tempdir().unwrap();
-        let (options, openings) = (shadowed(pair, directory.path()), Cell::new(0));
+        let (options, open_count) = (shadowed(pair, directory.path()), Cell::new(0));
         conformance::survives_reopening(&|| {
             let store = open(&options).unwrap();
             let before = contents(&*store).len();
             assert_eq!(wait_following(&*store).filled, 0, "{pair:?}: the shadow needs no backfill");
-            assert_eq!(before > 0, openings.replace(openings.get() + 1) > 0);
+            assert_eq!(before > 0, open_count.replace(open_count.get() + 1) > 0);
             store
         });
         assert!(assert_same(&options) > 100, "{pair:?}");
@@ -118,7 +119,7 @@ fn a_shadow_needs_no_backfill_after_a_clean_restart() {
 }
 
 /// One of 3,000 keys that the history does not use. Their values span many pages of the backfill.
-fn wide(n: u64) -> Bytes {
+fn bulk_key(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
 
@@ -130,7 +131,7 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
         shadow(&mut options).fill_bytes_per_second = 24 << 20;
         let store = open(&small(pair.0, directory.path())).unwrap();
         for n in 0..3_000 {
-            let put = Change::Put { table: Table::Records, key: wide(n), value: vec![n as u8; 4_000].into() };
+            let put = Change::Put { table: Table::Records, key: bulk_key(n), value: vec![n as u8; 4_000].into() };
             store.apply(vec![put], Durability::Os).unwrap();
         }
         drop(store);
@@ -142,10 +143,14 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
             n += 1;
             let mut changes = batch(n);
             let random = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-            changes.push(Change::Put { table: Table::Records, key: wide(random), value: vec![n as u8; 900].into() });
-            changes.push(Change::Delete { table: Table::Records, key: wide(random + 7) });
+            changes.push(Change::Put {
+                table: Table::Records,
+                key: bulk_key(random),
+                value: vec![n as u8; 900].into(),
+            });
+            changes.push(Change::Delete { table: Table::Records, key: bulk_key(random + 7) });
             if n % 20 == 0 {
-                let (start, end) = (wide(random % 2_900), wide(random % 2_900 + 30));
+                let (start, end) = (bulk_key(random % 2_900), bulk_key(random % 2_900 + 30));
                 changes.push(Change::DeleteRange { table: Table::Records, start, end });
             }
             store.apply(changes, Durability::Os).unwrap();
@@ -180,7 +185,7 @@ fn differences_are_found_both_offline_and_while_the_store_is_open() {
         let options = shadowed(pair, directory.path());
         let store = open(&options).unwrap();
         wait_following(&*store);
-        go_on(&*store, 200);
+        write_until(&*store, 200);
         let (first, second) = ("planted-other", "planted-missing");
         let put = |key: &'static str, value: &'static str| Change::Put {
             table: Table::Records,
@@ -197,11 +202,11 @@ fn differences_are_found_both_offline_and_while_the_store_is_open() {
         drop(planted);
         for exchange in [verify, promote] {
             let found = exchange(&options, &mut |_| {}).unwrap();
-            let samples: Vec<_> = found.samples.iter().map(|d| (d.table, &d.key[..], d.how)).collect();
+            let samples: Vec<_> = found.samples.iter().map(|d| (d.table, &d.key[..], d.kind)).collect();
             let expected = [
-                (Table::Records, second.as_bytes(), How::Missing),
-                (Table::Records, first.as_bytes(), How::Other),
-                (Table::Hints, b"stray", How::Extra),
+                (Table::Records, second.as_bytes(), DifferenceKind::Missing),
+                (Table::Records, first.as_bytes(), DifferenceKind::Value),
+                (Table::Hints, b"stray", DifferenceKind::Extra),
             ];
             assert_eq!((found.differing(), &samples[..]), (3, &expected[..]));
             assert_eq!((found.store.engine, found.shadow.engine), pair, "nothing was exchanged");
@@ -224,14 +229,14 @@ fn a_slow_shadow_stops_and_is_backfilled_at_the_next_start() {
         let mut narrow = options.clone();
         shadow(&mut narrow).queue_bytes_max = 1;
         let store = open(&narrow).unwrap();
-        go_on(&*store, 500);
+        write_until(&*store, 500);
         let ended = wait(&*store, |stats| stats.state.has_ended());
         assert_eq!(ended.state, ShadowState::Behind, "{ended:?}");
         assert!(ended.reason.contains("too slow"), "{ended:?}");
-        go_on(&*store, 600);
+        write_until(&*store, 600);
         assert_eq!(wait(&*store, |stats| stats.queue_bytes == 0).batches, ended.batches, "the shadow has stopped");
         drop(store);
-        assert_not_even(&options);
+        assert_not_in_sync(&options);
         let store = open(&options).unwrap();
         assert!(wait_following(&*store).filled > 0);
         Model::default().check(&*store, 600);
@@ -247,7 +252,7 @@ fn a_corrupt_shadow_fails_without_affecting_the_store() {
         let options = shadowed(pair, directory.path());
         let store = open(&options).unwrap();
         wait_following(&*store);
-        go_on(&*store, 100);
+        write_until(&*store, 100);
         drop(store);
         let engine = directory.path().join("shadow/live/engine");
         fs::remove_dir_all(&engine).unwrap();
@@ -256,10 +261,10 @@ fn a_corrupt_shadow_fails_without_affecting_the_store() {
         let failed = wait(&*store, |stats| stats.state.has_ended());
         assert_eq!(failed.state, ShadowState::Failed);
         assert!(failed.reason.starts_with("it is damaged: "), "{failed:?}");
-        go_on(&*store, 200);
+        write_until(&*store, 200);
         Model::default().check(&*store, 200);
         drop(store);
-        assert_not_even(&options);
+        assert_not_in_sync(&options);
         let store = open(&options).unwrap();
         wait_following(&*store);
         Model::default().check(&*store, 200);
@@ -312,7 +317,7 @@ fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
             let acked = writer.kill();
             let refused = verify(&options, &mut |_| {}).expect_err("there is nothing to compare");
             // `NoShadow` occurs if the writer was killed before it created the shadow's files.
-            assert!(matches!(refused, OpenError::ShadowNotEven { .. } | OpenError::NoShadow { .. }), "{refused}");
+            assert!(matches!(refused, OpenError::ShadowNotInSync { .. } | OpenError::NoShadow { .. }), "{refused}");
             let store = open(&options).unwrap();
             assert!(wait_following(&*store).filled > 0);
             model.check(&*store, acked);
@@ -332,7 +337,7 @@ fn a_promotion_needs_no_copy_and_can_be_reverted_until_the_next_start() {
             let options = shadowed((engine, second), directory.path());
             let store = open(&options).unwrap();
             wait_following(&*store);
-            go_on(&*store, 300);
+            write_until(&*store, 300);
             drop(store);
             let verified = promote(&options, &mut |_| {}).unwrap();
             assert_eq!(verified.differing(), 0);
@@ -342,7 +347,7 @@ fn a_promotion_needs_no_copy_and_can_be_reverted_until_the_next_start() {
                 copied = true;
                 true
             };
-            let store = open_watched(&small(opened, directory.path()), &Default::default(), &mut watch).unwrap();
+            let store = open_with_progress(&small(opened, directory.path()), &Default::default(), &mut watch).unwrap();
             assert_eq!(store.stats().engine, opened.name());
             Model::default().check(&*store, 300);
             assert!(!copied, "{engine} with {second}, opened as {opened}");
@@ -359,23 +364,23 @@ fn an_outdated_shadow_is_backfilled_and_an_unconfigured_one_is_deleted() {
     for (engine, second) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         let options = shadowed((engine, second), directory.path());
-        let even = || {
+        let run_in_sync = || {
             let store = open(&options).unwrap();
             let filled = wait_following(&*store).filled;
-            go_on(&*store, last(&*store) + 50);
+            write_until(&*store, last(&*store) + 50);
             drop(store);
             assert_same(&options);
             filled
         };
-        assert_eq!(even(), 0);
+        assert_eq!(run_in_sync(), 0);
         // Opening the store without a shadow deletes the shadow's files.
         drop(open(&small(engine, directory.path())).unwrap());
         assert!(!directory.path().join("shadow").exists());
-        assert!(even() > 0);
+        assert!(run_in_sync() > 0);
         for other in durable().filter(|other| *other != engine) {
             let copied = migrate(&small(other, directory.path()), &Default::default(), &mut |_| true).unwrap();
             assert!(copied.is_some());
-            assert_not_even(&options);
+            assert_not_in_sync(&options);
         }
     }
 }

@@ -13,9 +13,9 @@ const VALUE_BYTES: usize = 3 << 10;
 const TIMES: u64 = 8;
 
 /// A xorshift generator of pseudo-random numbers.
-struct Noise(u64);
+struct Rng(u64);
 
-impl Noise {
+impl Rng {
     fn draw(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -35,10 +35,10 @@ fn large_values_that_are_written_over_do_not_pile_up() {
         let home = tempfile::tempdir().unwrap();
         let apart = Options { value_separation_bytes: 1 << 10, ..small(engine, home.path()) };
         let store = open(&apart).unwrap();
-        let mut noise = Noise(1);
+        let mut rng = Rng(1);
         let mut put = |_| {
-            let key = Noise(1 + noise.draw() % KEYS).bytes(KEY_BYTES);
-            Change::Put { table: Table::Records, key, value: noise.bytes(VALUE_BYTES) }
+            let key = Rng(1 + rng.draw() % KEYS).bytes(KEY_BYTES);
+            Change::Put { table: Table::Records, key, value: rng.bytes(VALUE_BYTES) }
         };
         for _ in 0..TIMES * KEYS / 50 {
             store.apply((0..50).map(&mut put).collect(), Durability::Os).unwrap();

@@ -6,7 +6,7 @@ use crate::power::unmount;
 use crate::power_disk::PowerDisk;
 use crate::{history, pairs, small};
 use mks_logic::port::{Durability, Store};
-use mks_store::{Adapters, BUILT, Engine, OpenError, Options, Stack, Swapping, open, open_watched};
+use mks_store::{Adapters, BUILT, Engine, OpenError, Options, Stack, SwapProgress, open, open_with_progress};
 use std::fs;
 use std::path::Path;
 #[cfg(target_os = "linux")]
@@ -44,14 +44,14 @@ fn a_migration_to_another_engine_and_back_keeps_all_data() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         fill(from, directory.path());
-        let mut told = Vec::new();
-        let mut watch = |swapping: Swapping| {
-            told.push(swapping);
+        let mut reports = Vec::new();
+        let mut watch = |swapping: SwapProgress| {
+            reports.push(swapping);
             true
         };
-        let store = open_watched(&small(to, directory.path()), &Adapters::default(), &mut watch).unwrap();
+        let store = open_with_progress(&small(to, directory.path()), &Adapters::default(), &mut watch).unwrap();
         assert_whole(&*store, to);
-        let last = told.last().expect("progress is reported");
+        let last = reports.last().expect("progress is reported");
         assert!(last.checking && (last.from.engine, last.to.engine) == (from, to), "{last:?}");
         store.apply(history::batch(BATCHES + 1), Durability::Sync).unwrap();
         drop(store);
@@ -70,15 +70,15 @@ fn a_migration_can_be_cancelled_at_any_point_without_any_change() {
     for (from, to) in pairs() {
         let directory = tempfile::tempdir().unwrap();
         fill(from, directory.path());
-        let mut told = 0_u32;
-        for go_on in 0.. {
-            let mut left = go_on;
-            let mut watch = |_: Swapping| {
-                told = told.max(go_on - left + 1);
+        let mut reports = 0_u32;
+        for cancel_at in 0.. {
+            let mut left = cancel_at;
+            let mut watch = |_: SwapProgress| {
+                reports = reports.max(cancel_at - left + 1);
                 left = left.saturating_sub(1);
                 left > 0
             };
-            match open_watched(&small(to, directory.path()), &Adapters::default(), &mut watch) {
+            match open_with_progress(&small(to, directory.path()), &Adapters::default(), &mut watch) {
                 Err(error) => assert!(matches!(error, OpenError::SwapStopped { .. }), "{from} to {to}: {error}"),
                 Ok(store) => {
                     assert_whole(&*store, to);
@@ -88,7 +88,7 @@ fn a_migration_can_be_cancelled_at_any_point_without_any_change() {
             assert_eq!(names(directory.path()), ["live", "lock"], "the partial copy is deleted");
             assert_whole(&*open(&small(from, directory.path())).unwrap(), from);
         }
-        assert!(told > 6, "{from} to {to}: the migration was cancelled at {told} places only");
+        assert!(reports > 6, "{from} to {to}: the migration was cancelled at {reports} places only");
     }
 }
 
@@ -163,7 +163,7 @@ fn a_migration_does_not_start_without_enough_free_space() {
         fill(from, directory.path());
         let full = Options { reserve_bytes: u64::MAX >> 1, ..small(to, directory.path()) };
         let refused = refused(open(&full));
-        assert!(matches!(refused, OpenError::NoRoomToSwap { needed: 1.., .. }), "{refused}");
+        assert!(matches!(refused, OpenError::NoSpaceToSwap { needed: 1.., .. }), "{refused}");
         assert!(refused.to_string().contains(&format!("go back to the engine {from}")), "{refused}");
         assert_eq!(names(directory.path()), ["live", "lock"]);
         assert_whole(&*open(&small(from, directory.path())).unwrap(), from);
@@ -183,8 +183,8 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
         // Simulate lost synced writes: combine the older copy of the store with the newer beacon file.
-        let floor = fs::read(directory.path().join("live/floor")).unwrap();
-        fs::write(before.path().join("live/floor"), floor).unwrap();
+        let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
+        fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
         assert!(matches!(refused, OpenError::Corrupt { .. }), "{refused}");
         assert!(!before.path().join("replaced").exists() && before.path().join("live").exists());

@@ -4,7 +4,7 @@
 use super::world::{TYPO, World};
 use crate::decide::{Phase, next};
 use crate::resource::Number;
-use crate::seen::{Cluster, Health, Seen, Stage, Standing};
+use crate::seen::{Cluster, Health, MemberState, Seen, Stage};
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -20,7 +20,7 @@ type Bug = fn(&mut Seen, &World);
 struct History {
     bug: Bug,
     world: World,
-    random: ChaCha8Rng,
+    rng: ChaCha8Rng,
     /// Earlier reports of the cluster state. A node that was cut off returns one of these stale reports.
     answers: Vec<Cluster>,
     /// The node whose volume is gone, until it is replaced.
@@ -32,14 +32,14 @@ impl History {
     fn pass(&mut self, has_faults: bool) -> Phase {
         let mut cluster = self.world.answer();
         self.answers.extend(cluster.clone());
-        if has_faults && self.random.random_ratio(1, 4) {
-            cluster = self.answers.choose(&mut self.random).cloned();
+        if has_faults && self.rng.random_ratio(1, 4) {
+            cluster = self.answers.choose(&mut self.rng).cloned();
         }
         let mut seen = Seen { cluster, ..self.world.objects.clone() };
         (self.bug)(&mut seen, &self.world);
         let decision = next(&self.world.spec, &seen);
         for action in &decision.actions {
-            if has_faults && self.random.random_ratio(1, 8) || !self.world.act(action) {
+            if has_faults && self.rng.random_ratio(1, 8) || !self.world.act(action) {
                 return decision.phase;
             }
         }
@@ -49,26 +49,26 @@ impl History {
 
     fn advance(&mut self, share: u32) {
         for number in self.world.objects.pods.keys().copied().collect::<Vec<_>>() {
-            if self.random.random_ratio(share, 4) {
+            if self.rng.random_ratio(share, 4) {
                 self.world.advance_pod(number);
             }
         }
         self.world.advance_cluster();
     }
 
-    fn disturb(&mut self) {
-        let (world, random) = (&mut self.world, &mut self.random);
-        let any_pod = world.objects.pods.keys().copied().choose(random);
-        match random.random_range(0..100) {
+    fn inject_fault(&mut self) {
+        let (world, rng) = (&mut self.world, &mut self.rng);
+        let any_pod = world.objects.pods.keys().copied().choose(rng);
+        match rng.random_range(0..100) {
             0..8 => any_pod.into_iter().for_each(|number| world.kill(number)),
             8 => world.objects.pods.clone().into_keys().for_each(|number| world.kill(number)),
-            9..14 => world.spec.size = random.random_range(3..=7),
-            14..18 => world.objects.revision = (*["a", "b", "c", TYPO].choose(random).unwrap()).to_owned(),
+            9..14 => world.spec.size = rng.random_range(3..=7),
+            14..18 => world.objects.revision = (*["a", "b", "c", TYPO].choose(rng).unwrap()).to_owned(),
             18 => world.apply_again(),
-            19..22 => world.spec.suspended = random.random_ratio(1, 4),
+            19..22 => world.spec.suspended = rng.random_ratio(1, 4),
             // The store tolerates one lost disk at a time.
             22..25 if self.lost.is_none_or(|number| !world.members.contains_key(&number)) => {
-                self.lost = world.members.keys().copied().choose(random);
+                self.lost = world.members.keys().copied().choose(rng);
                 if let Some(number) = self.lost {
                     world.kill(number);
                     world.objects.volumes.remove(&number);
@@ -80,7 +80,7 @@ impl History {
     }
 
     /// Runs passes without faults until the store is available. The user fixes each problem that the status reports.
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         self.world.spec.suspended = false;
         self.world.objects.revision = "last".into();
         for _ in 0..ROUNDS_MAX {
@@ -97,18 +97,18 @@ impl History {
 }
 
 fn run(seed: u64, bug: Bug) {
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut world = World::default();
-    world.spec.size = random.random_range(3..=5);
-    let mut history = History { bug, world, random, answers: Vec::new(), lost: None };
+    world.spec.size = rng.random_range(3..=5);
+    let mut history = History { bug, world, rng, answers: Vec::new(), lost: None };
     for _ in 0..STEPS {
-        history.disturb();
+        history.inject_fault();
         history.advance(3);
         history.pass(true);
     }
-    history.settle();
+    history.converge();
     let World { spec, objects, members, .. } = history.world;
-    assert!(members.len() == spec.size && members.values().all(|standing| *standing == Standing::Up), "{members:?}");
+    assert!(members.len() == spec.size && members.values().all(|state| *state == MemberState::Up), "{members:?}");
     assert!(members.keys().eq(objects.pods.keys()) && members.keys().copied().eq(objects.nodes()), "{objects:#?}");
     assert!(objects.pods.values().all(|pod| pod.revision == "last"));
 }

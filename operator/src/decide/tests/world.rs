@@ -1,8 +1,8 @@
 //! A model of what the operator acts on: volumes, pods, and the members of a cluster. It checks each action.
 
-use crate::decide::{Action, Wish};
+use crate::decide::{Action, ChangeRequest};
 use crate::resource::{Number, Spec};
-use crate::seen::{Cluster, Freshness, Health, Member, Pod, Secret, Seen, Stage, Standing, Volume};
+use crate::seen::{Cluster, Freshness, Health, Member, MemberState, Pod, Secret, Seen, Stage, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node with this revision exits at startup.
@@ -14,7 +14,7 @@ pub(super) struct World {
     pub(super) spec: Spec,
     /// The Kubernetes objects. The field `cluster` stays `None`.
     pub(super) objects: Seen,
-    pub(super) members: BTreeMap<Number, Standing>,
+    pub(super) members: BTreeMap<Number, MemberState>,
     removed: BTreeSet<Number>,
     founders: BTreeSet<Number>,
     epoch: u64,
@@ -41,15 +41,15 @@ impl World {
 
     /// The members that a move waits for.
     fn living(&self) -> impl Iterator<Item = Number> {
-        let lives = |standing| matches!(standing, Standing::Up | Standing::Leaving);
-        self.members.iter().filter(move |(_, standing)| lives(**standing)).map(|(number, _)| *number)
+        let lives = |state| matches!(state, MemberState::Up | MemberState::Leaving);
+        self.members.iter().filter(move |(_, state)| lives(**state)).map(|(number, _)| *number)
     }
 
     /// The cluster state that a node would report, or `None` if no owner runs.
     pub(super) fn answer(&self) -> Option<Cluster> {
         let first = self.owners().find(|number| self.runs(*number))?;
-        let member = |(number, standing): (&Number, &Standing)| {
-            (*number, Member { standing: *standing, is_alive: self.runs(*number), has_zone: true })
+        let member = |(number, state): (&Number, &MemberState)| {
+            (*number, Member { state: *state, is_alive: self.runs(*number), has_zone: true })
         };
         Some(Cluster {
             id: "ours".into(),
@@ -59,7 +59,7 @@ impl World {
             removed: self.removed.clone(),
             moving: self.is_moving.then(String::new),
             copies: COPIES,
-            is_calm: self.members.keys().all(|number| self.runs(*number)),
+            is_stable: self.members.keys().all(|number| self.runs(*number)),
             ..Cluster::default()
         })
     }
@@ -73,7 +73,7 @@ impl World {
             Health::Starting | Health::Pending(_) | Health::Failing(_) => Health::Running,
             Health::Running if self.has_leader() => {
                 self.epoch += u64::from(!self.members.contains_key(&number));
-                self.members.entry(number).or_insert(Standing::Joining);
+                self.members.entry(number).or_insert(MemberState::Joining);
                 Health::Ready
             }
             health => health.clone(),
@@ -85,12 +85,12 @@ impl World {
     pub(super) fn advance_cluster(&mut self) {
         if self.members.is_empty() && !self.founders.is_empty() && self.founders.iter().all(|number| self.runs(*number))
         {
-            self.members = self.founders.iter().map(|number| (*number, Standing::Up)).collect();
+            self.members = self.founders.iter().map(|number| (*number, MemberState::Up)).collect();
             self.accepted.clone_from(&self.founders);
         }
         if self.is_moving && self.has_leader() && self.living().all(|number| self.runs(number)) {
             let gone =
-                self.members.extract_if(.., |_, standing| matches!(standing, Standing::Leaving | Standing::Dead));
+                self.members.extract_if(.., |_, state| matches!(state, MemberState::Leaving | MemberState::Dead));
             self.removed.extend(gone.map(|(number, _)| number));
             (self.is_moving, self.epoch) = (false, self.epoch + 1);
         }
@@ -139,14 +139,16 @@ impl World {
                 objects.pods.insert(number, pod);
             }
             Action::Stop(number) => {
-                let lives = matches!(self.members.get(&number), Some(Standing::Up | Standing::Leaving));
+                let lives = matches!(self.members.get(&number), Some(MemberState::Up | MemberState::Leaving));
                 let owns = lives && self.accepted.contains(&number);
                 let has_volume = objects.volumes.contains_key(&number);
                 assert!(!owns || !has_volume || self.spec.suspended, "node {number} is stopped, and owns data");
                 objects.pods.remove(&number);
             }
-            Action::Change(ref wishes, epoch) => {
-                return epoch == self.epoch && self.has_leader() && wishes.iter().all(|wish| self.grant(wish));
+            Action::Change(ref requests, epoch) => {
+                return epoch == self.epoch
+                    && self.has_leader()
+                    && requests.iter().all(|request| self.apply_change(request));
             }
             Action::Expand(_) | Action::AddMonitor => unreachable!("no history triggers this action"),
         }
@@ -165,23 +167,23 @@ impl World {
         true
     }
 
-    fn grant(&mut self, wish: &Wish) -> bool {
-        let changed = match *wish {
-            Wish::Place(..) => vec![],
-            Wish::Accept(number) => vec![(number, Standing::Up)],
-            Wish::Leave(number) => vec![(number, Standing::Leaving)],
-            Wish::Forget(gone) | Wish::Replace { gone, .. } if self.runs(gone) => return false,
-            Wish::Forget(gone) => vec![(gone, Standing::Dead)],
-            Wish::Replace { gone, by } => vec![(gone, Standing::Dead), (by, Standing::Up)],
+    fn apply_change(&mut self, request: &ChangeRequest) -> bool {
+        let changed = match *request {
+            ChangeRequest::Place(..) => vec![],
+            ChangeRequest::Accept(number) => vec![(number, MemberState::Up)],
+            ChangeRequest::Leave(number) => vec![(number, MemberState::Leaving)],
+            ChangeRequest::Forget(gone) | ChangeRequest::Replace { gone, .. } if self.runs(gone) => return false,
+            ChangeRequest::Forget(gone) => vec![(gone, MemberState::Dead)],
+            ChangeRequest::Replace { gone, by } => vec![(gone, MemberState::Dead), (by, MemberState::Up)],
         };
-        for (number, standing) in changed {
-            self.members.insert(number, standing).expect("it is a member");
-            self.accepted.extend((standing == Standing::Up).then_some(number));
+        for (number, state) in changed {
+            self.members.insert(number, state).expect("it is a member");
+            self.accepted.extend((state == MemberState::Up).then_some(number));
             let is_wanted =
-                standing != Standing::Dead || !self.accepted.contains(&number) || self.spec.lost.contains(&number);
+                state != MemberState::Dead || !self.accepted.contains(&number) || self.spec.lost.contains(&number);
             assert!(is_wanted, "node {number} is declared dead, and is not lost");
         }
-        let up = self.members.values().filter(|standing| **standing == Standing::Up).count();
+        let up = self.members.values().filter(|state| **state == MemberState::Up).count();
         assert!(up >= COPIES, "too few owners are left");
         (self.is_moving, self.epoch) = (true, self.epoch + 1);
         true

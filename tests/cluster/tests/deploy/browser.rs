@@ -2,7 +2,7 @@
 //! stay in the build directory.
 
 use super::{beside, lacks, repository};
-use mks_tests_cluster::{Cluster, mks_binary, python_venv, run_patiently, skipped};
+use mks_tests_cluster::{Cluster, mks_binary, python_venv, run_slow, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -27,7 +27,7 @@ fn a_page_of_an_allowed_origin_writes_and_its_watch_waits_for_capacity() {
     node.start();
     node.wait_ready();
     let script = repository("tests/cluster/python/other_site.py");
-    let output = run_patiently(python, &[script.to_str().unwrap(), &site, &node.url("/v1/keyspaces/default")]);
+    let output = run_slow(python, &[script.to_str().unwrap(), &site, &node.url("/v1/keyspaces/default")]);
     assert_eq!(output.status, 0, "{}", output.stderr);
 }
 
@@ -52,7 +52,7 @@ async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     let mut arguments = paths.map(|path| path.display().to_string()).to_vec();
     arguments.extend([cluster.addresses(), cluster.node(1).url(""), cluster.node(3).pid().to_string()]);
     let browser =
-        std::thread::spawn(move || run_patiently(python, &arguments.iter().map(String::as_str).collect::<Vec<_>>()));
+        std::thread::spawn(move || run_slow(python, &arguments.iter().map(String::as_str).collect::<Vec<_>>()));
     while !browser.is_finished() {
         if std::fs::remove_file(&asked).is_ok() {
             cluster.node_mut(3).kill();

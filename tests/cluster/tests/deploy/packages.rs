@@ -2,7 +2,7 @@
 
 use super::{lacks, repository};
 use crate::engines::lacks_rocksdb;
-use mks_tests_cluster::{Cluster, mks_binary, run, run_patiently, skipped};
+use mks_tests_cluster::{Cluster, mks_binary, run, run_slow, skipped};
 
 /// Runs a script in namespaces of its own. All its processes, mounts and networks end with it.
 fn isolated(script: &str, programs: &[&str], arguments: &[&str]) {
@@ -18,7 +18,7 @@ fn isolated(script: &str, programs: &[&str], arguments: &[&str]) {
     let cluster = Cluster::empty();
     let paths = [repository("tests/cluster/shell").join(script), mks_binary(), cluster.path("")];
     let paths = paths.each_ref().map(|path| path.to_str().unwrap());
-    let output = run_patiently("unshare", &[&NAMESPACES[..], &paths, arguments].concat());
+    let output = run_slow("unshare", &[&NAMESPACES[..], &paths, arguments].concat());
     match output.status {
         0 => {}
         77 => skipped(script, output.text().trim()),

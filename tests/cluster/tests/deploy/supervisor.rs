@@ -1,7 +1,7 @@
 //! What systemd, probes and load balancers see of a node.
 
 use super::{Server, beside, lacks, repository};
-use mks_tests_cluster::{Cluster, Node, NodeSetup, PATIENCE, TextClient as _, curl, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, WAIT_MAX, curl, mks_at, mks_json};
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
@@ -53,8 +53,8 @@ async fn probes_are_answered_while_clients_hold_all_connections() {
 async fn systemd_is_notified_of_start_reload_and_stop() {
     let mut cluster = Cluster::empty();
     let systemd = UnixDatagram::bind(cluster.path("notify")).unwrap();
-    systemd.set_read_timeout(Some(PATIENCE)).unwrap();
-    let hears = |expected: &[&str]| {
+    systemd.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    let receives = |expected: &[&str]| {
         let (mut buffer, mut left) = ([0; 1_024], expected.to_vec());
         while !left.is_empty() {
             let length = systemd.recv(&mut buffer).unwrap_or_else(|error| panic!("{left:?}: {error}"));
@@ -65,14 +65,14 @@ async fn systemd_is_notified_of_start_reload_and_stop() {
     let setup = NodeSetup::founder(2).with("[log]\nlevel = \"warn\"");
     cluster.add(1, &setup).set_wrapper(&[&socket]);
     cluster.node_mut(1).start();
-    hears(&["READY=1", "STATUS=the cluster is forming: 1 of 2"]);
+    receives(&["READY=1", "STATUS=the cluster is forming: 1 of 2"]);
     cluster.add(2, &NodeSetup::joiner(&[1])).start();
-    hears(&["STATUS=serving"]);
+    receives(&["STATUS=serving"]);
 
     let reload = async |cluster: &Cluster, logged: &str| {
         cluster.node(1).signal("HUP");
-        hears(&["RELOADING=1"]);
-        hears(&["READY=1"]);
+        receives(&["RELOADING=1"]);
+        receives(&["READY=1"]);
         cluster.eventually(logged, async |cluster| cluster.node(1).log().contains(logged)).await;
     };
     cluster.reconfigure(1, &NodeSetup::founder(2).with("[limits]\nscans_max = 3"));
@@ -82,7 +82,7 @@ async fn systemd_is_notified_of_start_reload_and_stop() {
     reload(&cluster, "the previous configuration stays in use").await;
     cluster.node(1).client().put_text("still", "served").await.unwrap();
     assert!(cluster.node_mut(1).terminate().success());
-    hears(&["STOPPING=1"]);
+    receives(&["STOPPING=1"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

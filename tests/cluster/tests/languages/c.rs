@@ -1,7 +1,7 @@
 //! A resolver in C: built and checked.
 
 use crate::plugins::{build, checked_with, json};
-use mks_tests_cluster::{mks, mks_patiently, skipped};
+use mks_tests_cluster::{mks, mks_slow, skipped};
 
 #[test]
 fn a_c_resolver_builds_reproducibly_and_is_checked() {
@@ -28,24 +28,24 @@ fn a_c_resolver_builds_reproducibly_and_is_checked() {
 
     let source = folder.join("plugin.c");
     let text = std::fs::read_to_string(&source).unwrap();
-    for (stop, said) in [
+    for (stop, expected) in [
         ("mks_fail(\"no rule for this\");", "the plugin stopped: no rule for this"),
         ("assert(start == 1);", "assertion failed: start == 1"),
         ("abort();", "abort() was called"),
     ] {
         let stops = text.replace("size_t start = 0;", &format!("size_t start = 0; mks_print(\"here\"); {stop}"));
         let reason = checked_with(&folder, "plugin.c", &format!("#include <assert.h>\n{stops}"));
-        assert!(reason.contains(said), "{reason}");
+        assert!(reason.contains(expected), "{reason}");
     }
-    for (good, bad, said) in [
+    for (good, bad, expected) in [
         ("size_t start = 0;", "size_t start = 0; puts(\"hi\");", "'puts'"),
         ("void exports_resolve_describe(", "void described(", "undefined symbol: exports_resolve_describe"),
         ("#include \"resolver.h\"", "#include \"cart.h\"", "#include \"value_resolver.h\""),
     ] {
         assert!(text.contains(good));
         std::fs::write(&source, text.replace(good, bad)).unwrap();
-        let refused = mks_patiently(&["plugin", "build", &folder.to_string_lossy()]);
+        let refused = mks_slow(&["plugin", "build", &folder.to_string_lossy()]);
         assert_eq!(refused.status, 1, "{refused:?}");
-        assert!(refused.stderr.contains(said), "{refused:?}");
+        assert!(refused.stderr.contains(expected), "{refused:?}");
     }
 }

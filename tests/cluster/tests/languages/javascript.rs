@@ -1,8 +1,8 @@
 //! A resolver in JavaScript: built, checked, and installed on a cluster.
 
+use crate::plugin_lifecycle::{ask, assert_winner, done, shown, wait_resolver};
 use crate::plugins::{build, checked_with, folder, json};
-use crate::plugins_life::{ask, contest, done, settled_by, shown};
-use mks_tests_cluster::{Cluster, mks, mks_patiently, skipped};
+use mks_tests_cluster::{Cluster, mks, mks_slow, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -49,10 +49,10 @@ async fn a_javascript_resolver_resolves_conflicts_on_a_cluster() {
     let cluster = &Cluster::of(3);
     // The install is slow, because the component contains a JavaScript engine that every node compiles.
     let (address, component) = (cluster.node(2).client_address().to_string(), component.to_string_lossy());
-    done(&mks_patiently(&["--addr", &address, "--json", "plugin", "install", &component, "--wait", "300s"]));
+    done(&mks_slow(&["--addr", &address, "--json", "plugin", "install", &component, "--wait", "300s"]));
     done(&ask(cluster, 3, &["keyspace", "create", "sketches", "--resolver", "biggest-js"]));
-    settled_by(cluster, "sketches", "biggest-js@0.1.0").await;
-    contest(cluster, ("sketches", "a"), &["a long value", "short", "also short"], "a long value").await;
+    wait_resolver(cluster, "sketches", "biggest-js@0.1.0").await;
+    assert_winner(cluster, ("sketches", "a"), &["a long value", "short", "also short"], "a long value").await;
     let here = shown(cluster, 1, "biggest-js@0.1.0").unwrap()["here"].clone();
     assert!(here["conflicts"].as_u64() > Some(0) && here["failures"] == 0, "{here}");
 }

@@ -59,14 +59,14 @@ async fn additions_count_once_with_a_retry_policy_while_nodes_are_killed_and_pau
     }
     let output = client.join().unwrap();
     assert_eq!(output.status, 0, "{output:?}");
-    let said: Value = serde_json::from_str(&output.text()).unwrap();
-    println!("{rounds} rounds: {said}");
-    assert!(rounds >= 4 && said["acked"][0].as_u64() > Some(100), "{rounds} rounds: {said}");
+    let report: Value = serde_json::from_str(&output.text()).unwrap();
+    println!("{rounds} rounds: {report}");
+    assert!(rounds >= 4 && report["acked"][0].as_u64() > Some(100), "{rounds} rounds: {report}");
     let client = cluster.node(1).client();
     for number in 0..3 {
-        let of = |what: &str| said[what][number].as_u64().unwrap();
+        let of = |what: &str| report[what][number].as_u64().unwrap();
         let (acked, unknown, value) = (of("acked"), of("unknown"), counter(&client, number).await);
-        assert!((acked..=acked + unknown).contains(&value), "counter {number} is {value}: {said}");
+        assert!((acked..=acked + unknown).contains(&value), "counter {number} is {value}: {report}");
     }
-    assert_eq!(said["failures"], Value::Array(Vec::new()), "every replica came back within the deadline");
+    assert_eq!(report["failures"], Value::Array(Vec::new()), "every replica came back within the deadline");
 }

@@ -2,7 +2,7 @@
 //! have timestamps and sizes as large as on a running cluster.
 
 use crate::plugins::{build, folder};
-use mks_tests_cluster::{mks, mks_patiently, skipped};
+use mks_tests_cluster::{mks, mks_slow, skipped};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -93,7 +93,7 @@ fn a_rule_gives_the_same_answers_in_rust_c_and_javascript() {
         };
         let compare = |second: &Path, values: &Path| {
             let [first, second, values] = [&first, second, values].map(Path::to_string_lossy);
-            mks_patiently(&["plugin", "compare", &first, &second, "--values", &values, "--cases", CASES])
+            mks_slow(&["plugin", "compare", &first, &second, "--values", &values, "--cases", CASES])
         };
         for (language, (lang, ..)) in LANGUAGES.iter().enumerate().skip(1) {
             let what = format!("{} in {lang}", rule.name);

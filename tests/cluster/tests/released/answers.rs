@@ -28,7 +28,7 @@ impl Index<&str> for Answer {
 }
 
 /// Runs a command on a node. `get` and `view` use R = 1, so that they read the node's own store.
-pub(super) fn said(node: &Node, command: &[String]) -> Answer {
+pub(super) fn answer_of(node: &Node, command: &[String]) -> Answer {
     let own: &[&str] = if matches!(command[0].as_str(), "get" | "view") { &["--r", "1"] } else { &[] };
     let words: Vec<&str> = ["--json"].into_iter().chain(command.iter().map(String::as_str)).collect();
     let output = mks_at(&node.client_address().to_string(), &[&words, own].concat());

@@ -1,9 +1,9 @@
 //! Creates the archives that [`super`] opens, with the binary of a release. `./dev keep-release` runs this module.
 
-use super::answers::{self, Answer, said};
+use super::answers::{self, Answer, answer_of};
 use super::{ANSWERS, CASES, Case, DIRECTORY};
 use crate::plugins::build;
-use mks_tests_cluster::{Cluster, NodeSetup, mks, mks_at, mks_patiently, run};
+use mks_tests_cluster::{Cluster, NodeSetup, mks, mks_at, mks_slow, run};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ const OUT: &str = "MKS_DATA_OUT";
 /// A small memory budget for the engine, which keeps the files small.
 const SMALL: &str = "memory_bytes = 16_777_216\n";
 
-/// The commands that run while all nodes are up, one per line. `_` stands for a space and `LONG` for a file. `COPIES`
+/// The commands that run while all nodes are up, one per line. `_` stands for a space and `SLOW_THRESHOLD` for a file. `COPIES`
 /// is a replication factor below that of the keyspace "default", or 1 on a single node.
 pub(super) const FIRST: &str = "
 keyspace create pairs --n COPIES
@@ -151,8 +151,9 @@ pub(super) async fn agreed(cluster: &Cluster, ids: &[u64], asked: &[Vec<String>]
     let mut answers = Vec::new();
     cluster
         .eventually("all nodes return the same answers", async |cluster| {
-            answers = asked.iter().map(|command| said(cluster.node(ids[0]), command)).collect();
-            ids.iter().all(|id| answers.iter().all(|answer| answer.is_same(&said(cluster.node(*id), &answer.command))))
+            answers = asked.iter().map(|command| answer_of(cluster.node(ids[0]), command)).collect();
+            ids.iter()
+                .all(|id| answers.iter().all(|answer| answer.is_same(&answer_of(cluster.node(*id), &answer.command))))
         })
         .await;
     answers
@@ -171,7 +172,7 @@ async fn make(case: &Case, plugin: &str, out: &Path) {
     let long = cluster.path("long");
     let lines: String = (0..800).map(|i| format!("line {i} of a value that compresses well\n")).collect();
     fs::write(&long, [lines.as_bytes(), &(0..=255).collect::<Vec<u8>>()].concat()).unwrap();
-    let installed = mks_patiently(&["--addr", &cluster.addresses(), "plugin", "install", plugin, "--wait", "120s"]);
+    let installed = mks_slow(&["--addr", &cluster.addresses(), "plugin", "install", plugin, "--wait", "120s"]);
     assert_eq!(installed.status, 0, "{installed:?}");
     let asked = asked(case, &long);
     perform(&cluster.addresses(), &commands(FIRST, case, &long));

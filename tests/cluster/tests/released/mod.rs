@@ -12,7 +12,7 @@ mod shapes;
 mod upgrade;
 
 use crate::engines::lacks_rocksdb;
-use answers::{Answer, said};
+use answers::{Answer, answer_of};
 use mks_logic::model::record::Record;
 use mks_logic::port::Table;
 use mks_store::Options;
@@ -99,7 +99,7 @@ async fn assert_delivered(cluster: &Cluster, case: &Case, hints: u64) {
 
 /// Asserts that data of the release can still be changed: siblings (with a context from the release), counters and
 /// plain keys.
-fn assert_goes_on(cluster: &Cluster, answers: &[Answer]) {
+fn assert_writable(cluster: &Cluster, answers: &[Answer]) {
     let addresses = cluster.addresses();
     let done = |arguments: &[&str]| {
         let output = mks_at(&addresses, arguments);
@@ -150,11 +150,11 @@ async fn assert_opens(name: &str) {
         assert_delivered(&cluster, case, hints).await;
         for id in case.ids() {
             for answer in &answers {
-                let now = said(cluster.node(id), &answer.command);
+                let now = answer_of(cluster.node(id), &answer.command);
                 answer.assert_same(&now, &format!("{}, node {id}", archive.display()));
             }
         }
-        assert_goes_on(&cluster, &answers);
+        assert_writable(&cluster, &answers);
         for node in cluster.nodes() {
             assert!(node.terminate().success(), "node {} stops cleanly", node.id());
         }

@@ -37,7 +37,7 @@ const OUT: &str = "MKS_WIRE_OUT";
 /// The fixed network for [`Cluster::at`].
 const PLACE: u8 = 7;
 /// A recorder's last address byte is that of its node plus this offset.
-const ASIDE: u8 = 100;
+const HOST_OFFSET: u8 = 100;
 /// Limit on the shapes that are kept for one kind of message.
 const SHAPES_MAX: usize = 12;
 
@@ -138,9 +138,9 @@ impl Peer for Recorder {
     async fn control(&self, request: Request<ControlRequest>) -> Result<Response<ControlResponse>, Status> {
         let ControlRequest { kind, body } = request.get_ref().clone();
         let answer = self.node.clone().control(request).await?;
-        let (asked, told) = (hex(&body), hex(&answer.get_ref().body));
+        let (request_hex, response_hex) = (hex(&body), hex(&answer.get_ref().body));
         let shape = format!("{} {}", body.len(), answer.get_ref().body.len());
-        self.kept.keep(format!("control {kind}"), shape, format!("control {kind} {asked} {told}"));
+        self.kept.keep(format!("control {kind}"), shape, format!("control {kind} {request_hex} {response_hex}"));
         Ok(answer)
     }
 
@@ -154,10 +154,10 @@ impl Peer for Recorder {
 }
 
 /// Starts a TCP and UDP recording proxy for the peer port `node`, and returns the proxy's address.
-async fn stand_before(node: SocketAddr, kept: Kept) -> SocketAddr {
+async fn start_recorder(node: SocketAddr, kept: Kept) -> SocketAddr {
     let SocketAddr::V4(own) = node else { unreachable!("test nodes have IPv4 addresses") };
     let [a, b, c, host] = own.ip().octets();
-    let place = SocketAddr::from((Ipv4Addr::new(a, b, c, host + ASIDE), node.port()));
+    let place = SocketAddr::from((Ipv4Addr::new(a, b, c, host + HOST_OFFSET), node.port()));
     let listener = TcpListener::bind(place).await.expect("the address is free");
     let client = PeerClient::new(Endpoint::from_shared(format!("http://{node}")).unwrap().connect_lazy());
     let recorder = PeerServer::new(Recorder { node: client, kept: kept.clone() });
@@ -184,7 +184,7 @@ async fn add_node(cluster: &mut Cluster, id: u64, kept: &Kept) {
     let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
     let often = "[limits]\nsync_period_ms = 2000\nsync_quiet_ms = 200";
     let address = cluster.add(id, &setup.with(often)).peer_address();
-    let place = stand_before(address, kept.clone()).await;
+    let place = start_recorder(address, kept.clone()).await;
     let advertised = format!("listen.advertise_peer={place}");
     let node = cluster.node_mut(id);
     node.set_arguments(&["--set", "cluster.partition_bits=3", "--set", &advertised]);

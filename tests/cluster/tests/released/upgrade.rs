@@ -7,7 +7,7 @@ use super::make::{FIRST, LAST, agreed, asked, commands, perform};
 use super::{CASES, Case};
 use mks_client::Client;
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, Contest, Load, Node, NodeSetup, mks_at, run};
+use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, mks_at, run};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -20,7 +20,7 @@ const KEYS: u64 = 60;
 
 /// Sends several kinds of writes and configuration changes through each node, and asserts that all nodes agree on the
 /// counter.
-async fn assert_all_goes_on(cluster: &Cluster, old: &str, stage: usize) {
+async fn assert_nodes_serve(cluster: &Cluster, old: &str, stage: usize) {
     let count = |id: u64| {
         let output =
             mks_at(&cluster.node(id).client_address().to_string(), &["counter", "get", "stages", "--keyspace", "hits"]);
@@ -82,22 +82,22 @@ async fn assert_upgrades(order: [u64; 3]) {
     let before: Vec<Answer> = agreed(&cluster, &IDS, &asked).await;
 
     let clients: Vec<Client> = IDS.map(|id| cluster.node(id).client()).to_vec();
-    let load = Load::start_stubborn(&clients, 2, Durability::Sync);
-    let (contest, begun) = (Contest::start(&clients, 1, KEYS), Instant::now());
-    assert_all_goes_on(&cluster, &old_text, 0).await;
+    let load = Load::start_with_failover(&clients, 2, Durability::Sync);
+    let (workload, begun) = (LwwWorkload::start(&clients, 1, KEYS), Instant::now());
+    assert_nodes_serve(&cluster, &old_text, 0).await;
     for (stage, id) in (1..).zip(order) {
         restart(&mut cluster, id).await;
-        assert_all_goes_on(&cluster, &old_text, stage).await;
+        assert_nodes_serve(&cluster, &old_text, stage).await;
         println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
     }
-    let (report, history) = (load.stop().await, contest.stop().await);
+    let (report, history) = (load.stop().await, workload.stop().await);
     println!(
         "{} puts and {} writes of contested keys were acknowledged",
         report.acknowledged.len(),
         history.acknowledged()
     );
-    report.assert_unnoticed(&clients[1]).await;
-    history.assert_settled(&cluster, &clients).await;
+    report.assert_unaffected(&clients[1]).await;
+    history.assert_converged(&cluster, &clients).await;
 
     // Restart all nodes, to check that the new binary reads the formats that it has written since the upgrade.
     cluster.nodes().for_each(|node| assert!(node.terminate().success()));

@@ -28,7 +28,7 @@ async fn change_over(old: Option<&Path>) {
     IDS.into_iter().for_each(|id| cluster.add(id, &setup(id)).set_binary(old));
     start(&mut cluster);
     let plain = IDS.map(|id| cluster.node(id).client());
-    let load = Load::start_stubborn(&plain, 1, Durability::Sync);
+    let load = Load::start_with_failover(&plain, 1, Durability::Sync);
     let warnings = |cluster: &Cluster| cluster.node(1).log().matches("INSECURE").count();
     // Some releases log the warning too.
     let warnings_of_release = if old.is_some() { warnings(&cluster) } else { 0 };
@@ -53,13 +53,13 @@ async fn change_over(old: Option<&Path>) {
 
     let secure = IDS.map(|id| client(&cluster, id, "app"));
     let before = load.stop().await;
-    before.assert_unnoticed(&secure[0]).await;
-    let load = Load::start_stubborn(&secure, 1, Durability::Sync);
+    before.assert_unaffected(&secure[0]).await;
+    let load = Load::start_with_failover(&secure, 1, Durability::Sync);
     succeeds(&cluster, "admin access on --force");
     fails(&cluster, "mks get k", "UNAUTHENTICATED");
     roll(&mut cluster, (&secure, &load), with_tls("[security]\ninsecure = false\nusers = true")).await;
-    load.stop().await.assert_unnoticed(&secure[1]).await;
-    before.assert_unnoticed(&secure[2]).await;
+    load.stop().await.assert_unaffected(&secure[1]).await;
+    before.assert_unaffected(&secure[2]).await;
     fails(&cluster, "mks get k", "TLS_REQUIRED");
     assert!(!succeeds(&cluster, "admin status").contains("TLS"));
     if is_remote {
@@ -82,7 +82,7 @@ async fn a_cluster_of_a_release_is_upgraded_and_gets_tls_and_users() {
 async fn rotating_the_cluster_key_fails_no_request() {
     let mut cluster = Cluster::of(3);
     let clients = IDS.map(|id| cluster.node(id).client());
-    let load = Load::start_stubborn(&clients, 1, Durability::Sync);
+    let load = Load::start_with_failover(&clients, 1, Durability::Sync);
     succeeds(&cluster, "mks keygen new.key");
     for keys in [&["cluster.key", "new.key"][..], &["new.key", "cluster.key"], &["new.key"]] {
         let flag = |(setting, key): (&str, &&str)| format!("--set=cluster.{setting}={}", cluster.path(key).display());
@@ -90,7 +90,7 @@ async fn rotating_the_cluster_key_fails_no_request() {
         let flags: Vec<_> = flags.iter().map(String::as_str).collect();
         roll(&mut cluster, (&clients, &load), |cluster, id| cluster.node_mut(id).set_arguments(&flags)).await;
     }
-    load.stop().await.assert_unnoticed(&clients[0]).await;
+    load.stop().await.assert_unaffected(&clients[0]).await;
     succeeds(&cluster, "mks --cluster-key new.key whoami");
     fails(&cluster, "mks --cluster-key cluster.key whoami", "another cluster key");
 }

@@ -47,5 +47,5 @@ async fn the_security_page_works_as_written_and_a_renewal_fails_no_request() {
         cluster.eventually("the node has loaded its new certificate", reloaded).await;
     }
     load.writes(100).await;
-    load.stop().await.assert_unnoticed(&client(&cluster, 2, "admin").discover().await.unwrap()).await;
+    load.stop().await.assert_unaffected(&client(&cluster, 2, "admin").discover().await.unwrap()).await;
 }

@@ -1,7 +1,7 @@
 //! TLS, users and the audit log, as operators use them: with commands in a shell.
 
 mod changeover;
-mod figures;
+mod costs;
 mod lockouts;
 mod manual;
 mod revocation;

@@ -3,7 +3,7 @@
 use super::{IDS, all_linked, client, fails, initialized, start, succeeds, until_prints};
 use mks_client::v1::{Scope, SessionRequest, WatchRequest};
 use mks_client::{connect, key, kv_client};
-use mks_tests_cluster::{Cluster, PATIENCE};
+use mks_tests_cluster::{Cluster, WAIT_MAX};
 use tokio::time::timeout;
 
 /// Three nodes, and a reader `ada` that all of them know.
@@ -37,7 +37,7 @@ async fn revocations_end_a_watch_a_users_connection_and_a_nodes_connections() {
     assert!(idle.message().await.unwrap().unwrap().welcome.is_some());
     // The connection has the certificate from before the renewal.
     succeeds(&cluster, "mks cert renew secure ada; admin cert revoke secure/ada");
-    assert!(timeout(PATIENCE, idle.message()).await.expect("the node closes the connection").is_err());
+    assert!(timeout(WAIT_MAX, idle.message()).await.expect("the node closes the connection").is_err());
     until_prints(&cluster, "mks --certs secure/ada whoami", "the credential is revoked").await;
 
     succeeds(&cluster, "admin cert revoke secure/node-3");

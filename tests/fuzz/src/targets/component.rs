@@ -36,7 +36,7 @@ fn load(home: &TempDir, sandbox: &Sandbox, kind: u8, component: &[u8]) {
         Err(error) => assert!(!error.to_string().is_empty()),
         Ok(hash) => {
             let conflicts = conflicts();
-            let Ok(verdicts) = sandbox.settle(hash, &conflicts) else { return };
+            let Ok(verdicts) = sandbox.resolve(hash, &conflicts) else { return };
             assert_eq!(verdicts.len(), conflicts.len());
             for (i, verdict) in verdicts.into_iter().enumerate() {
                 let rows = conflicts.rows(i).len();

@@ -1,7 +1,7 @@
 //! Fuzzes causal contexts. Only the canonical encoding is accepted, and the union is commutative and covers both
 //! operands.
 
-use super::past;
+use super::sample_context;
 use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -40,5 +40,5 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let (one, other) = (one.to_bytes(), other.to_bytes());
         [&[one.len() as u8], &one[..], &other[..]].concat()
     };
-    vec![pair(&past(), &wide), pair(&wide, &past()), pair(&Context::default(), &past())]
+    vec![pair(&sample_context(), &wide), pair(&wide, &sample_context()), pair(&Context::default(), &sample_context())]
 }

@@ -1,9 +1,9 @@
 //! Fuzzes the frames between nodes. Every message is rejected, or round-trips through its encoding.
 
-use super::{past, request_of, version};
+use super::{request_of, sample_context, version};
 use bytes::Bytes;
 use mks::runtime::peer::convert::{from_wire, to_wire};
-use mks_logic::cluster::TableDigest;
+use mks_logic::cluster::RingDigest;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
@@ -48,10 +48,10 @@ pub(super) fn messages() -> Vec<Message> {
             tag,
             key: key("a"),
             version: version(2, 1, Some(b"value")),
-            past: past(),
+            superseded: sample_context(),
             fresh: true,
             ordered: true,
-            table: TableDigest(8),
+            ring_digest: RingDigest(8),
             durability: Durability::Sync,
             receipt: Some(ReceiptId(5)),
         },
@@ -59,19 +59,19 @@ pub(super) fn messages() -> Vec<Message> {
             tag,
             key: key("a"),
             version: version(2, 2, None),
-            past: Context::default(),
+            superseded: Context::default(),
             fresh: false,
             ordered: false,
-            table: TableDigest::default(),
+            ring_digest: RingDigest::default(),
             durability: Durability::Os,
             receipt: None,
         },
-        Message::Recall { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9) },
-        Message::Written { tag, outcome: WriteOutcome::Held },
-        Message::Written { tag, outcome: WriteOutcome::StaleStamp { latest: Hlc(9) } },
+        Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9) },
+        Message::Written { tag, outcome: WriteOutcome::Stored },
+        Message::Written { tag, outcome: WriteOutcome::StaleTimestamp { latest: Hlc(9) } },
         Message::Written { tag, outcome: WriteOutcome::StaleEpoch { current: Epoch(9) } },
         Message::Written { tag, outcome: WriteOutcome::Refused(Refused::Busy) },
-        Message::Read { tag, key: key("a"), epoch: Epoch(3), table: TableDigest(8), want: Want::Digest },
+        Message::Read { tag, key: key("a"), epoch: Epoch(3), ring_digest: RingDigest(8), want: Want::Digest },
         Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version(3, 4, Some(b"other")))) },
         Message::Found { tag, outcome: ReadOutcome::Digest(1) },
         Message::Forward { tag, request, remaining_ms: 77, incarnation: Incarnation(3) },
@@ -80,12 +80,12 @@ pub(super) fn messages() -> Vec<Message> {
             tag,
             reply: Ok(Answer::Found {
                 versions: vec![version(3, 4, Some(b"other"))],
-                context: Some(past()),
+                context: Some(sample_context()),
                 latest: Hlc(4),
             }),
         },
     ];
-    messages.extend(asks().map(|ask| Message::Sync { tag, table: TableDigest(8), ask }));
+    messages.extend(asks().map(|ask| Message::Sync { tag, ring_digest: RingDigest(8), ask }));
     messages.extend(answers().map(|answer| Message::Synced { tag, answer }));
     messages
 }
@@ -104,12 +104,12 @@ fn asks() -> impl Iterator<Item = SyncAsk> {
         closed: Epoch(0),
     };
     let bucket = key("a").place(4).bucket;
-    let sketches = vec![Sketch { bucket, bits: 1, sums: vec![7, 0] }];
+    let sketches = vec![Sketch { bucket, bits: 1, digests: vec![7, 0] }];
     let wants = vec![Prints { bucket, prints: vec![1, 1, u64::MAX] }];
     [
-        SyncAsk::Root { range: range(Age::Closed), code: 1, root: u128::MAX - 1 },
+        SyncAsk::Root { range: range(Age::Closed), plugin: 1, root: u128::MAX - 1 },
         SyncAsk::Sketches { range: range(Age::Previous), nonce: 1, sketches },
-        SyncAsk::Mend {
+        SyncAsk::Repair {
             range: range(Age::Open),
             nonce: 2,
             records: records(),
@@ -122,13 +122,13 @@ fn asks() -> impl Iterator<Item = SyncAsk> {
 }
 
 fn answers() -> impl Iterator<Item = SyncAnswer> {
-    let mut sums = vec![0; BUCKETS as usize];
-    sums[5] = 3;
+    let mut digests = vec![0; BUCKETS as usize];
+    digests[5] = 3;
     let list = List { bucket: 3, bits: 12, slices: vec![0, 4_095], prints: vec![2, 3], more: true };
     [
         SyncAnswer::Same,
         SyncAnswer::Drift,
-        SyncAnswer::Sums(sums),
+        SyncAnswer::Digests(digests),
         SyncAnswer::Lists { lists: vec![list], covered: 1 },
         SyncAnswer::Records { records: records(), more: true, next: "next".into(), refused: 3 },
         SyncAnswer::Refused(SyncRefused::OtherEpoch(Epoch(9))),

@@ -2,7 +2,7 @@
 //! decoded state.
 
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{Entry, Keyspace, State, Wish};
+use mks_logic::cluster::{ChangeRequest, Entry, Keyspace, State};
 use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_tests_sim::log::{form, open};
@@ -17,7 +17,7 @@ pub fn run(input: &[u8]) {
         1 => entries(FORMED.clone(), body),
         2 => {
             if let Ok(state) = postcard::from_bytes::<State>(body) {
-                ask(&state);
+                query(&state);
             }
         }
         _ => call(body),
@@ -44,12 +44,12 @@ fn entries(mut state: State, body: &[u8]) {
             Err(_) => assert_eq!(state, before, "a refused entry changed something"),
         }
     }
-    ask(&state);
+    query(&state);
     let bytes = postcard::to_stdvec(&state).expect("a state can be written");
     assert_eq!(postcard::from_bytes::<State>(&bytes).as_ref(), Ok(&state));
 }
 
-fn ask(state: &State) {
+fn query(state: &State) {
     for partition in [0, 1, u16::MAX] {
         for n in [0, 1, RING_WIDTH_MAX, u8::MAX] {
             let owners = state.owners(PartitionId(partition), n);
@@ -62,14 +62,14 @@ fn ask(state: &State) {
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let resolver_hash = ResolverHash([1; 32]);
-    let born = Entry::Found { cluster: 1, partition_bits: 2, expect: 1, resolver: "lww".into(), resolver_hash };
+    let bootstrap = Entry::Found { cluster: 1, partition_bits: 2, expect: 1, resolver: "lww".into(), resolver_hash };
     let mut state = State::default();
-    let mut life = vec![born, open(NodeId(1), 5)];
+    let mut life = vec![bootstrap, open(NodeId(1), 5)];
     for entry in &life {
         state.apply(entry).expect("the bootstrap entries apply");
     }
     life.push(state.form_entry().expect("all have joined"));
-    let keyspace = seats(("lww", resolver_hash));
+    let keyspace = keyspace_with(("lww", resolver_hash));
     life.push(Entry::CreateKeyspace { keyspace: keyspace.clone() });
     life.push(Entry::AlterKeyspace { keyspace: Keyspace { ttl_ms: 9, ..keyspace } });
     life.push(Entry::Advance);
@@ -92,7 +92,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-fn seats((resolver, resolver_hash): (&str, ResolverHash)) -> Keyspace {
+fn keyspace_with((resolver, resolver_hash): (&str, ResolverHash)) -> Keyspace {
     Keyspace {
         name: "seats".into(),
         n: 1,
@@ -110,7 +110,7 @@ fn seats((resolver, resolver_hash): (&str, ResolverHash)) -> Keyspace {
 
 /// Entries that change the replication factor of a keyspace from 1 to 2.
 fn copies() -> Vec<Entry> {
-    let one = seats(("lww", ResolverHash([1; 32])));
+    let one = keyspace_with(("lww", ResolverHash([1; 32])));
     let two = Keyspace { n: 2, r: 2, w: 2, ..one.clone() };
     let entries = vec![
         Entry::CreateKeyspace { keyspace: one },
@@ -134,11 +134,11 @@ fn plugin() -> Vec<Entry> {
     let holds = |plugin| FORMED.members.keys().map(move |node| Entry::HoldPlugin { plugin, node: *node });
     entries.extend(holds(plugin).chain(holds(rival)));
     entries.extend([
-        Entry::CreateKeyspace { keyspace: seats(("biggest@1.0.0", plugin)) },
+        Entry::CreateKeyspace { keyspace: keyspace_with(("biggest@1.0.0", plugin)) },
         Entry::ShadowPlugin { plugin: rival, keyspace: "seats".into(), on: true },
         Entry::QuarantinePlugin { plugin, node, reason: "it trapped".into() },
         Entry::ReleasePlugin { plugin },
-        Entry::AlterKeyspace { keyspace: seats(("lww", ResolverHash([1; 32]))) },
+        Entry::AlterKeyspace { keyspace: keyspace_with(("lww", ResolverHash([1; 32]))) },
         Entry::RemovePlugin { plugin },
     ]);
     let mut state = FORMED.clone();
@@ -151,8 +151,8 @@ fn plugin() -> Vec<Entry> {
 /// Entries that add a fourth member and move partitions to it.
 fn growth() -> Vec<Entry> {
     let mut state = FORMED.clone();
-    let wish = Wish::Accept { node: NodeId(4) };
-    let mut entries = vec![open(NodeId(4), 4), Entry::Change { wish, seen: None }];
+    let request = ChangeRequest::Accept { node: NodeId(4) };
+    let mut entries = vec![open(NodeId(4), 4), Entry::Change { request, seen: None }];
     for entry in &entries {
         state.apply(entry).expect("the member is accepted");
     }

@@ -1,7 +1,7 @@
 //! Fuzzes the gossip protocol with a script of authenticated datagrams. A dropped datagram changes no state, and the
 //! output is bounded.
 
-use super::{parts, story};
+use super::{parts, script};
 use mks_logic::cluster::Member;
 use mks_logic::cluster::gossip::{DATAGRAM_BYTES_MAX, Datagrams, GossipSettings, Membership};
 use mks_logic::model::id::{Incarnation, NodeId};
@@ -55,14 +55,14 @@ pub fn run(input: &[u8]) {
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut members: Vec<Membership> = (1..=MEMBERS).map(|id| membership(NodeId(id))).collect();
-    let mut heard: Vec<(u8, Vec<u8>)> = Vec::new();
+    let mut received: Vec<(u8, Vec<u8>)> = Vec::new();
     let mut flying: Vec<(NodeId, NodeId, bytes::Bytes)> = Vec::new();
     for round in 0..60_u64 {
         let time = now(1_000_000 + round * 50_000);
         let mut out = Datagrams::new();
         for (from, to, bytes) in std::mem::take(&mut flying) {
             if to == ME {
-                heard.push((from.0 as u8 | 0x20, bytes.to_vec()));
+                received.push((from.0 as u8 | 0x20, bytes.to_vec()));
             }
             let dead = round > 20 && (to.0 == MEMBERS || from.0 == MEMBERS);
             if !dead {
@@ -79,5 +79,5 @@ pub fn seeds() -> Vec<Vec<u8>> {
             flying.extend(out.drain(..).map(|(to, bytes)| (NodeId(id), to, bytes)));
         }
     }
-    heard.chunks(6).map(|some| story(some.iter().cloned())).take(12).collect()
+    received.chunks(6).map(|some| script(some.iter().cloned())).take(12).collect()
 }

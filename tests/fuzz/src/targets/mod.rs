@@ -45,7 +45,7 @@ fn parts(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 /// Encodes steps as an input: the inverse of [`parts`].
-fn story<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = (u8, P)>) -> Vec<u8> {
+fn script<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = (u8, P)>) -> Vec<u8> {
     let mut out = Vec::new();
     for (what, part) in parts {
         let part = part.as_ref();
@@ -57,7 +57,7 @@ fn story<P: AsRef<[u8]>>(parts: impl IntoIterator<Item = (u8, P)>) -> Vec<u8> {
 }
 
 /// A causal context of two actors, one of them with a gap in its counters.
-fn past() -> Context {
+fn sample_context() -> Context {
     let dot = |node, counter| Dot { node: NodeId(node), incarnation: Incarnation(1), counter };
     [dot(1, 1), dot(1, 2), dot(1, 7), dot(2, 300)].into_iter().collect()
 }

@@ -2,13 +2,13 @@
 //! authenticated peer may send wrong messages. The node must keep running and stay within its limits.
 
 use super::frame::{encoded, key, messages};
-use super::{parts, request_of, story};
+use super::{parts, request_of, script};
 use mks::runtime::peer::clocks;
 use mks::runtime::peer::convert::from_wire;
 use mks::runtime::peer::forward::{decode_request, encode_request};
 use mks_logic::cluster::gossip::GossipSettings;
-use mks_logic::cluster::{State, TableDigest};
-use mks_logic::index::dots::Mints;
+use mks_logic::cluster::{RingDigest, State};
+use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Now;
@@ -18,10 +18,10 @@ use mks_logic::protocol::message::{Message, Tag};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::replica::Ports;
 use mks_proto::v1::Frame;
+use mks_tests_sim::digests::SharedDigests;
 use mks_tests_sim::disk::Disk;
 use mks_tests_sim::log::{PARTITION_BITS, form};
-use mks_tests_sim::rules::Rules;
-use mks_tests_sim::sums::Sums;
+use mks_tests_sim::plugins::MockPlugins;
 use prost::Message as _;
 use std::sync::{Arc, LazyLock};
 
@@ -34,19 +34,19 @@ const OPERATIONS_MAX: usize = 32;
 
 static FORMED: LazyLock<Arc<State>> = LazyLock::new(|| Arc::new(form(3)));
 
-struct Play {
+struct Harness {
     node: Node,
     disk: Disk,
-    sums: Sums,
-    mints: Mints,
-    table: TableDigest,
+    digests: SharedDigests,
+    dot_allocators: DotAllocator,
+    table: RingDigest,
     mono_us: u64,
     /// The tags of the node's requests to peers. Fuzzed responses get one of these tags, or the node would ignore them.
-    asked: Vec<Tag>,
+    request_tags: Vec<Tag>,
     effects: Vec<Effect>,
 }
 
-impl Play {
+impl Harness {
     fn new() -> Self {
         let limits = Limits {
             operations_max: OPERATIONS_MAX,
@@ -60,27 +60,33 @@ impl Play {
             ..Limits::default()
         };
         // The cluster state has this boot id for the node, so the node is admitted.
-        let options =
-            NodeOptions { me: ME, opening: 1, limits, gossip: GossipSettings::default(), seed: 1, unsure: Vec::new() };
+        let options = NodeOptions {
+            me: ME,
+            boot_id: 1,
+            limits,
+            gossip: GossipSettings::default(),
+            seed: 1,
+            unverified: Vec::new(),
+        };
         let disk = Disk::default();
         let keyspaces = FORMED.all_copies_max();
-        let sums = Sums::open(&disk, keyspaces).expect("an empty disk reads");
-        let mut play = Self {
+        let digests = SharedDigests::open(&disk, keyspaces).expect("an empty disk reads");
+        let mut harness = Self {
             node: Node::new(options),
             disk,
-            sums,
-            mints: Mints::default(),
-            table: FORMED.table_digest(),
+            digests,
+            dot_allocators: DotAllocator::default(),
+            table: FORMED.ring_digest(),
             mono_us: 5_000_000,
-            asked: Vec::new(),
+            request_tags: Vec::new(),
             effects: Vec::new(),
         };
-        play.step(Input::Cluster(Arc::clone(&FORMED)));
+        harness.step(Input::Cluster(Arc::clone(&FORMED)));
         for peer in [NodeId(2), NodeId(3)] {
-            play.step(Input::Link { peer, up: true });
-            play.step(Input::Arrived { peer });
+            harness.step(Input::Link { peer, up: true });
+            harness.step(Input::Arrived { peer });
         }
-        play
+        harness
     }
 
     fn now(&self) -> Now {
@@ -89,14 +95,14 @@ impl Play {
 
     /// Feeds one input to the node, and carries out all resulting effects.
     fn step(&mut self, input: Input) {
-        self.node.step(self.now(), input, &Rules::Work, &mut self.effects);
+        self.node.step(self.now(), input, &MockPlugins::Healthy, &mut self.effects);
         let mut done = 0;
         while !self.effects.is_empty() {
             for effect in std::mem::take(&mut self.effects) {
                 done += 1;
                 assert!(done < EFFECTS_MAX, "one input causes endless effects");
                 if let Some(input) = self.carry_out(effect) {
-                    self.node.step(self.now(), input, &Rules::Work, &mut self.effects);
+                    self.node.step(self.now(), input, &MockPlugins::Healthy, &mut self.effects);
                 }
             }
         }
@@ -106,16 +112,16 @@ impl Play {
     fn carry_out(&mut self, effect: Effect) -> Option<Input> {
         let ports = Ports {
             store: &self.disk,
-            outlines: &self.disk,
-            digests: &self.sums,
-            mints: &self.mints,
-            resolve: &Rules::Work,
-            types: &Rules::Work,
+            meta_cache: &self.disk,
+            digests: &self.digests,
+            dots: &self.dot_allocators,
+            resolve: &MockPlugins::Healthy,
+            types: &MockPlugins::Healthy,
             partition_bits: PARTITION_BITS,
         };
         match effect {
             Effect::Send { message, .. } => {
-                self.asked.extend(question(&message));
+                self.request_tags.extend(request_tag(&message));
                 None
             }
             Effect::Disk(job) => Some(Input::Done(job.run(ports))),
@@ -123,18 +129,18 @@ impl Play {
         }
     }
 
-    fn hear(&mut self, from: NodeId, frame: Frame) {
+    fn receive(&mut self, from: NodeId, frame: Frame) {
         let clock = clocks::from_wire(&frame);
         if frame.messages.is_empty() {
             self.step(Input::Clock { from, clock });
         }
         for message in frame.messages {
             let Ok(mut message) = from_wire(message) else { continue };
-            if let (Some(tag), false) = (answer_tag(&mut message), self.asked.is_empty()) {
-                *tag = self.asked[tag.0 as usize % self.asked.len()];
+            if let (Some(tag), false) = (answer_tag(&mut message), self.request_tags.is_empty()) {
+                *tag = self.request_tags[tag.0 as usize % self.request_tags.len()];
             }
             // A request with another table digest is refused at once, and would reach no further code.
-            if let Some(table) = question_table(&mut message) {
+            if let Some(table) = request_table(&mut message) {
                 *table = self.table;
             }
             self.step(Input::Peer { from, clock, message });
@@ -154,7 +160,7 @@ impl Play {
     }
 }
 
-fn question(message: &Message) -> Option<Tag> {
+fn request_tag(message: &Message) -> Option<Tag> {
     match message {
         Message::Write { tag, .. } | Message::Read { tag, .. } | Message::Forward { tag, .. } => Some(*tag),
         Message::Sync { tag, .. } => Some(*tag),
@@ -162,10 +168,12 @@ fn question(message: &Message) -> Option<Tag> {
     }
 }
 
-fn question_table(message: &mut Message) -> Option<&mut TableDigest> {
+fn request_table(message: &mut Message) -> Option<&mut RingDigest> {
     match message {
-        Message::Write { table, .. } | Message::Keep { table, .. } | Message::Read { table, .. } => Some(table),
-        Message::Sync { table, .. } => Some(table),
+        Message::Write { ring_digest, .. }
+        | Message::StoreHint { ring_digest, .. }
+        | Message::Read { ring_digest, .. } => Some(ring_digest),
+        Message::Sync { ring_digest, .. } => Some(ring_digest),
         _ => None,
     }
 }
@@ -179,30 +187,30 @@ fn answer_tag(message: &mut Message) -> Option<&mut Tag> {
 }
 
 pub fn run(input: &[u8]) {
-    let mut play = Play::new();
+    let mut harness = Harness::new();
     for (number, (what, part)) in parts(input).take(PARTS_MAX).enumerate() {
         match what % 8 {
             kind @ 0..=3 => {
                 if let Ok(frame) = Frame::decode(part) {
-                    play.hear(NodeId(2 + u64::from(kind % 2)), frame);
+                    harness.receive(NodeId(2 + u64::from(kind % 2)), frame);
                 }
             }
             4 | 5 => {
                 if let Ok(request) = decode_request(part.to_vec().into()) {
-                    play.step(Input::Client { ticket: Ticket(number as u64), request });
+                    harness.step(Input::Client { ticket: Ticket(number as u64), request });
                 }
             }
-            6 => play.wait(u64::from(what / 8) * 50_000),
+            6 => harness.wait(u64::from(what / 8) * 50_000),
             _ => {
                 let peer = NodeId(2 + u64::from(what / 8 % 2));
-                play.step(Input::Link { peer, up: what & 0x10 != 0 });
-                play.step(Input::Arrived { peer });
+                harness.step(Input::Link { peer, up: what & 0x10 != 0 });
+                harness.step(Input::Arrived { peer });
             }
         }
     }
-    play.wait(120_000_000);
-    let load = play.node.load();
-    assert_eq!(play.node.operations(), 0, "operations never ended: {load:?}");
+    harness.wait(120_000_000);
+    let load = harness.node.load();
+    assert_eq!(harness.node.operations(), 0, "operations never ended: {load:?}");
 }
 
 fn request(operation: Operation) -> Vec<u8> {
@@ -215,19 +223,19 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let get = request(Operation::Get { key: key("a") });
     let delete = request(Operation::Delete { key: key("a") });
     let mut seeds: Vec<Vec<u8>> = vec![
-        story([(4, put.clone()), (6 + 8, Vec::new()), (5, get), (6 + 8 * 20, Vec::new())]),
-        story([
+        script([(4, put.clone()), (6 + 8, Vec::new()), (5, get), (6 + 8 * 20, Vec::new())]),
+        script([
             (4, put.clone()),
             (7, Vec::new()),
             (6 + 8 * 30, Vec::new()),
             (7 + 0x10, Vec::new()),
             (6 + 8 * 31, Vec::new()),
         ]),
-        story([(4, delete), (1, encoded(vec![messages().remove(0)])), (6 + 8 * 31, Vec::new())]),
+        script([(4, delete), (1, encoded(vec![messages().remove(0)])), (6 + 8 * 31, Vec::new())]),
     ];
     for (number, message) in messages().into_iter().enumerate() {
         let frame = encoded(vec![message.clone(), message]);
-        seeds.push(story([(4, put.clone()), ((number % 2) as u8, frame), (6 + 8 * 12, Vec::new())]));
+        seeds.push(script([(4, put.clone()), ((number % 2) as u8, frame), (6 + 8 * 12, Vec::new())]));
     }
     seeds
 }

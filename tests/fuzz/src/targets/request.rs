@@ -1,7 +1,7 @@
 //! Fuzzes client requests. A request that passes validation is within the limits, and forwarded requests and replies
 //! round-trip.
 
-use super::{past, request_of, version};
+use super::{request_of, sample_context, version};
 use bytes::Bytes;
 use mks::format::token::Tokens;
 use mks::runtime::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
@@ -80,7 +80,7 @@ fn assert_within_limits(request: &Request) {
             items.iter().for_each(|item| fits(&item.key, item.value.as_ref()));
         }
         Operation::Get { key } | Operation::Delete { key } => fits(key, None),
-        Operation::Apply { key, operation: text } | Operation::View { key, question: text } => fits(key, Some(text)),
+        Operation::Apply { key, operation: text } | Operation::View { key, query: text } => fits(key, Some(text)),
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),
     }
@@ -112,7 +112,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let forwarded = request_of(Operation::Put { key: super::frame::key("b"), value: "forwarded".into() });
     let replies = [
         Ok(Answer::Written { written: Hlc(7), acks: 2, context: None, hints: 0 }),
-        Ok(Answer::Found { versions: vec![version(1, 2, Some(b"value"))], context: Some(past()), latest: Hlc(4) }),
+        Ok(Answer::Found {
+            versions: vec![version(1, 2, Some(b"value"))],
+            context: Some(sample_context()),
+            latest: Hlc(4),
+        }),
         Err(OpError::NoOwner),
         Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
         Err(OpError::TooLarge { what: "the value", bytes: 9, max: 8 }),

@@ -1,6 +1,6 @@
 //! Fuzzes the decoders of stored hints, engine keys and digests. Each input decodes, or is detected as corrupt.
 
-use super::{past, version};
+use super::{sample_context, version};
 use bytes::Bytes;
 use mks_logic::index::digest::{Age, Delta, DigestTable, Range};
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -21,8 +21,8 @@ pub fn run(input: &[u8]) {
     match kind % 4 {
         0 => hint(body),
         1 => engine_key(body),
-        2 => sums(&PAGE, body),
-        _ => sums(&LOG, body),
+        2 => digests(&PAGE, body),
+        _ => digests(&LOG, body),
     }
 }
 
@@ -68,14 +68,16 @@ fn put(key: &[u8], value: Vec<u8>) -> Change {
     Change::Put { table: Table::Digests, key: Bytes::copy_from_slice(key), value: value.into() }
 }
 
-fn sealed(body: &[u8]) -> Vec<u8> {
+fn with_checksum(body: &[u8]) -> Vec<u8> {
     [body, &xxh3_64(body).to_le_bytes()].concat()
 }
 
 /// Opens a digest table that has `body` with a correct checksum under `key`, commits a change, and reopens the table.
-fn sums(key: &[u8], body: &[u8]) {
+fn digests(key: &[u8], body: &[u8]) {
     let store = Disk::default();
-    store.apply(vec![put(MARK, vec![1]), put(key, sealed(body))], Durability::Os).expect("the disk has free space");
+    store
+        .apply(vec![put(MARK, vec![1]), put(key, with_checksum(body))], Durability::Os)
+        .expect("the disk has free space");
     let mut table = DigestTable::open(&store, [(KeyspaceId(1), 3)]).expect("the store reads");
     let range = Range {
         partition: PartitionId(3),
@@ -85,12 +87,12 @@ fn sums(key: &[u8], body: &[u8]) {
         purged: Epoch(0),
         closed: Epoch(0),
     };
-    let delta = Delta { partition: PartitionId(3), keyspace: KeyspaceId(3), bucket: 9, epoch: Epoch(5), sum: 11 };
+    let delta = Delta { partition: PartitionId(3), keyspace: KeyspaceId(3), bucket: 9, epoch: Epoch(5), digest: 11 };
     let batch = table.stage(vec![delta]);
     store.apply(batch, Durability::Os).expect("the disk has free space");
-    table.settle(true);
+    table.finish(true);
     let again = DigestTable::open(&store, [(KeyspaceId(1), 3)]).expect("the store reads");
-    assert!(table.sums(range) == again.sums(range), "the digests differ after reopening");
+    assert!(table.bucket_digests(range) == again.bucket_digests(range), "the digests differ after reopening");
 }
 
 /// Seeds from the values that a real digest table writes, without their checksums. Each epoch has `commits` commits.
@@ -100,11 +102,16 @@ fn written(commits: u64) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for number in 1..=5_000_u64 {
         let (bucket, epoch) = ((number % 7) as u16, Epoch(number / commits));
-        let delta =
-            Delta { partition: PartitionId(3), keyspace: KeyspaceId(3), bucket, epoch, sum: u128::from(number) << 70 };
+        let delta = Delta {
+            partition: PartitionId(3),
+            keyspace: KeyspaceId(3),
+            bucket,
+            epoch,
+            digest: u128::from(number) << 70,
+        };
         let batch = table.stage(vec![delta]);
         store.apply(batch, Durability::Os).expect("the disk has free space");
-        table.settle(true);
+        table.finish(true);
     }
     for (kind, start) in [(2, &PAGE[..1]), (3, &LOG[..1])] {
         let mut kept = 0;
@@ -122,7 +129,13 @@ fn written(commits: u64) -> Vec<Vec<u8>> {
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let key = Key { keyspace: KeyspaceId(1), partition_key: "a\0b".into(), sort_key: "sort".into() };
-    let hint = Hint { id: id(), key: key.clone(), version: version(3, 7, Some(b"value")), past: past(), counted: true };
+    let hint = Hint {
+        id: id(),
+        key: key.clone(),
+        version: version(3, 7, Some(b"value")),
+        superseded: sample_context(),
+        counted: true,
+    };
     let encoded = hint.encode();
     let head = 5 + 4 + 3 + 4 + 4;
     let bare = [&[0], &encoded[..head], &encoded[head + 8..]].concat();

@@ -1,7 +1,7 @@
 //! Fuzzes context tokens and the `Authorization` header. Only a token signed with the cluster key is accepted, and only
 //! unchanged.
 
-use super::past;
+use super::sample_context;
 use bytes::Bytes;
 use mks::format::token::Tokens;
 use mks::security::bearer::{Authorization, Signer};
@@ -32,10 +32,10 @@ pub fn run(input: &[u8]) {
         let proof = signer().verify(&State { cluster: CLUSTER, ..State::default() }, token);
         assert_eq!(proof.is_some(), token == login_token());
     }
-    let open = |key: &Key, token: &[u8]| TOKENS.open(CLUSTER, key, &Bytes::copy_from_slice(token)).ok();
-    let sealed = |context: &Context| TOKENS.seal(CLUSTER, &key("k"), context);
+    let open = |key: &Key, token: &[u8]| TOKENS.verify(CLUSTER, key, &Bytes::copy_from_slice(token)).ok();
+    let sign = |context: &Context| TOKENS.sign(CLUSTER, &key("k"), context);
     if let Some(context) = open(&key("k"), input) {
-        assert_eq!(sealed(&context), input, "a forged token was accepted");
+        assert_eq!(sign(&context), input, "a forged token was accepted");
     }
     if let Ok(token) = from_text(input) {
         assert_eq!(from_text(to_text(&token).as_bytes()), Ok(token));
@@ -43,7 +43,7 @@ pub fn run(input: &[u8]) {
     // Sign the input as a context, and flip one bit of the token.
     let Some((&[high, low, bit], bytes)) = input.split_first_chunk() else { return };
     let Ok(context) = Context::from_bytes(Bytes::copy_from_slice(bytes)) else { return };
-    let token = sealed(&context);
+    let token = sign(&context);
     assert_eq!(open(&key("k"), &token), Some(context));
     assert_eq!(open(&key("another"), &token), None, "the token is for another key");
     let mut bad = token.to_vec();
@@ -54,9 +54,9 @@ pub fn run(input: &[u8]) {
 
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
-    let token = TOKENS.seal(CLUSTER, &key("k"), &past());
-    let empty = TOKENS.seal(CLUSTER, &key("k"), &Context::default());
+    let token = TOKENS.sign(CLUSTER, &key("k"), &sample_context());
+    let empty = TOKENS.sign(CLUSTER, &key("k"), &Context::default());
     let text = to_text(&token).into_bytes();
     let (bearer, basic) = (format!("Bearer {}", login_token()).into_bytes(), b"Basic YWRhOng=".to_vec());
-    vec![bearer, basic, token.to_vec(), empty.to_vec(), text, [&[0, 9, 3], &past().to_bytes()[..]].concat()]
+    vec![bearer, basic, token.to_vec(), empty.to_vec(), text, [&[0, 9, 3], &sample_context().to_bytes()[..]].concat()]
 }

@@ -4,10 +4,10 @@
 //! must store a hint. Together they must be at least W distinct nodes, with the requested durability. Hints count only
 //! in a sloppy quorum.
 
-use super::{Invariant, Replied, Verdict, stands};
+use super::{Invariant, Replied, Verdict, covers_write};
 use crate::log::PARTITION_BITS;
 use crate::machine::Machine;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
 
@@ -19,40 +19,40 @@ impl Invariant for Acks {
         "acks"
     }
 
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
-        let Some(asked) = replied.asked else { return Ok(()) };
-        let synced = asked.request.durability.unwrap_or(site.plan.durability) == Durability::Sync;
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let Some(pending) = replied.pending else { return Ok(()) };
+        let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
         for (_, key, reply) in &replied.parts {
             let Ok(Answer::Written { written, acks, hints, context }) = reply else { continue };
             let nodes = usize::from(acks + hints);
-            if nodes < usize::from(site.w_least) {
-                return Err(format!("{acks} acks and {hints} hints, W is {}", site.w_least));
+            if nodes < usize::from(sim.w_min) {
+                return Err(format!("{acks} acks and {hints} hints, W is {}", sim.w_min));
             }
-            if *hints > 0 && !asked.request.sloppy {
+            if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
             // The reply to a retry may describe a write that a power cut or a purge has since removed.
-            if !synced && site.plan.loses_power() || site.is_purged(*key, *written) {
+            if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
-            let key = &site.keys[*key];
+            let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
                 // A record that was corrupted later counts as stored.
-                if disk.is_hurt(&engine_key) {
+                if disk.was_corrupted(&engine_key) {
                     return true;
                 }
                 let record = if synced { disk.synced_record(&engine_key) } else { disk.record(&engine_key) };
-                stands(site, &record, *written, context.as_ref())
+                covers_write(sim, &record, *written, context.as_ref())
             };
-            let owners = site.owners(key);
+            let owners = sim.owners(key);
             let keeps = |disk: &crate::disk::Disk| disk.hints(synced).iter().any(|hint| hint.written == *written);
-            let others = site.machines.iter().filter(|machine| !owners.contains(&machine.id));
-            if site.log.state.changes > 0 {
+            let others = sim.machines.iter().filter(|machine| !owners.contains(&machine.id));
+            if sim.log.state.changes > 0 {
                 // After a membership change, the acknowledging nodes may have moved the write, so count all machines.
                 let any = |machine: &&Machine| holds(&machine.disk) || *hints > 0 && keeps(&machine.disk);
-                let there = site.machines.iter().filter(any).count();
-                if there < usize::from(site.w_least) && !site.buried {
+                let there = sim.machines.iter().filter(any).count();
+                if there < usize::from(sim.w_min) && !sim.node_lost {
                     return Err(format!(
                         "{acks} acks and {hints} hints, and {there} nodes hold {written:?} of {key:?}"
                     ));
@@ -60,7 +60,7 @@ impl Invariant for Acks {
                 continue;
             }
             let keepers = if *hints > 0 { others.filter(|machine| keeps(&machine.disk)).count() } else { 0 };
-            let owners = owners.iter().filter(|id| holds(&site.machine(**id).disk)).count();
+            let owners = owners.iter().filter(|id| holds(&sim.machine(**id).disk)).count();
             if owners < usize::from(*acks) || owners + keepers < nodes {
                 return Err(format!(
                     "{acks} acks and {hints} hints from {}, {owners} owners and {keepers} others hold {written:?} of {key:?}",

@@ -1,7 +1,7 @@
 //! Checks that the queues and tables of a node stay within their limits.
 
 use super::{Invariant, Verdict};
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 use mks_logic::replica::SIBLINGS_MAX;
@@ -14,12 +14,12 @@ impl Invariant for Bounds {
         "bounds"
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, _effects: &[Effect]) -> Verdict {
-        let Some(process) = &site.machine(node).node else { return Ok(()) };
-        let (load, limits) = (process.load(), &site.plan.limits);
+    fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+        let Some(process) = &sim.machine(node).node else { return Ok(()) };
+        let (load, limits) = (process.load(), &sim.plan.limits);
         // The repair of the local replica may add one disk job for each sibling. An idle node accepts one request that
         // exceeds the limit. A batch counts as one operation in addition to its items.
-        let batch = site.keys.len() + 1;
+        let batch = sim.keys.len() + 1;
         let operations = limits.operations_max.max(batch) + 1;
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX

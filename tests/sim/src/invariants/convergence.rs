@@ -7,7 +7,7 @@
 use super::{Invariant, Verdict};
 use crate::fault::{Fault, FaultSet};
 use crate::log::PARTITION_BITS;
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 use mks_logic::model::limits::Limits;
 
 /// Faults after which only anti-entropy can make the owners converge.
@@ -36,27 +36,27 @@ impl Invariant for Convergence {
         "convergence"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
         let beyond = BEYOND_HINTS.iter().fold(FaultSet::default(), |set, fault| set.with(*fault));
-        let busy = site.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
-        if busy || site.phase != Phase::Liveness || site.plan.faults.without(beyond) != site.plan.faults {
+        let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
+        if busy || sim.phase != Phase::Liveness || sim.plan.faults.without(beyond) != sim.plan.faults {
             return Ok(());
         }
-        let nodes = || site.machines.iter().filter_map(|machine| machine.node.as_ref());
-        if nodes().any(|node| node.figures().hints_dropped.iter().any(|dropped| *dropped > 0)) {
+        let nodes = || sim.machines.iter().filter_map(|machine| machine.node.as_ref());
+        if nodes().any(|node| node.stats().hints_dropped.iter().any(|dropped| *dropped > 0)) {
             return Ok(());
         }
-        for (node, machine) in nodes().zip(&site.machines) {
-            if let Some((owner, owed)) = node.hints().next() {
-                return Err(format!("{} still has hints for {owner}: {} writes", machine.id, owed.count));
+        for (node, machine) in nodes().zip(&sim.machines) {
+            if let Some((owner, pending)) = node.hints().next() {
+                return Err(format!("{} still has hints for {owner}: {} writes", machine.id, pending.count));
             }
         }
-        for key in &site.keys {
+        for key in &sim.keys {
             let engine_key = key.engine_key(PARTITION_BITS);
             let digests: Vec<u64> =
-                site.owners(key).iter().map(|owner| site.machine(*owner).disk.record(&engine_key).digest()).collect();
+                sim.owners(key).iter().map(|owner| sim.machine(*owner).disk.record(&engine_key).digest()).collect();
             if digests.windows(2).any(|pair| pair[0] != pair[1]) {
-                return Err(format!("the owners {:?} of {key:?} hold {digests:x?}", site.owners(key)));
+                return Err(format!("the owners {:?} of {key:?} hold {digests:x?}", sim.owners(key)));
             }
         }
         Ok(())

@@ -2,8 +2,8 @@
 //!
 //! In a causal keyspace, each key has its own dots, and a write may get a new timestamp under the same dot.
 
-use super::{Invariant, Verdict, carried};
-use crate::site::Site;
+use super::{Invariant, Verdict, write_of};
+use crate::sim_state::SimState;
 use mks_logic::model::id::{Dot, Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -20,10 +20,10 @@ impl Invariant for Dots {
         "dots"
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
-        let causal = site.plan.workload.is_causal();
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        let causal = sim.plan.workload.is_causal();
         let ours = |(_, version, _): &(&Key, &Version, bool)| version.dot.node == node && version.dot.counter > 0;
-        for (key, version, _) in effects.iter().filter_map(carried).filter(ours) {
+        for (key, version, _) in effects.iter().filter_map(write_of).filter(ours) {
             let seen = (if causal { Hlc::ZERO } else { version.written }, version.digest);
             let known = *self.known.entry((version.dot, causal.then(|| key.clone()))).or_insert(seen);
             if known != seen {

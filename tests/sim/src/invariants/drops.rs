@@ -3,7 +3,7 @@
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
 use crate::machine::Machine;
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 use mks_logic::index::digest::Digests as _;
 use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::port::{Read as _, Table};
@@ -35,16 +35,16 @@ impl Invariant for Drops {
         "drops"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        let state = &site.log.state;
-        if site.phase != Phase::Liveness || !site.plan.faults.has(Fault::Drop) || site.plan.faults.has(Fault::BitFlip) {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let state = &sim.log.state;
+        if sim.phase != Phase::Liveness || !sim.plan.faults.has(Fault::Drop) || sim.plan.faults.has(Fault::BitFlip) {
             return Ok(());
         }
-        for machine in site.present().filter(|machine| state.members.contains_key(&machine.id)) {
+        for machine in sim.present().filter(|machine| state.members.contains_key(&machine.id)) {
             if let Some(keyspace) = held(machine).into_iter().find(|keyspace| state.is_dropped(*keyspace)) {
                 return Err(format!("{} still holds something of {keyspace}, which was dropped", machine.id));
             }
-            if machine.sums.dropped(KeyspaceId(state.keyspace_next)).is_some() {
+            if machine.digests.dropped(KeyspaceId(state.keyspace_next)).is_some() {
                 return Err(format!("{} still has digests of a dropped keyspace", machine.id));
             }
         }

@@ -4,8 +4,8 @@
 //! - The epoch of a process never decreases.
 //! - No owner accepts a fresh write that is more than one epoch old.
 
-use super::{Invariant, Verdict, carried};
-use crate::site::Site;
+use super::{Invariant, Verdict, write_of};
+use crate::sim_state::SimState;
 use mks_logic::cluster::State;
 use mks_logic::model::id::{Dot, Epoch, Key, NodeId};
 use mks_logic::model::time::Hlc;
@@ -22,7 +22,7 @@ pub(super) struct Epochs {
     latest: BTreeMap<(NodeId, u128), Epoch>,
     /// The epoch in which each attempt of a write began. The timestamp distinguishes the attempts of one dot. The key
     /// is needed because each key of a causal keyspace has its own dots.
-    stamped: BTreeMap<(Key, Dot, Hlc), Epoch>,
+    began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
 impl Invariant for Epochs {
@@ -30,13 +30,13 @@ impl Invariant for Epochs {
         "epochs"
     }
 
-    fn learned(&mut self, site: &Site, node: NodeId) -> Verdict {
-        let machine = site.machine(node);
+    fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
+        let machine = sim.machine(node);
         let known = self.states.entry(machine.applied).or_insert_with(|| Arc::clone(&machine.state));
         if !Arc::ptr_eq(known, &machine.state) && *known != machine.state {
             return Err(format!("{node} is in another state than others after {} entries", machine.applied));
         }
-        let latest = self.latest.entry((node, machine.opening)).or_default();
+        let latest = self.latest.entry((node, machine.boot_id)).or_default();
         if *latest > machine.state.epoch {
             return Err(format!("{node} went from {latest} back to {}", machine.state.epoch));
         }
@@ -44,18 +44,18 @@ impl Invariant for Epochs {
         Ok(())
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
-        let epoch = site.machine(node).state.epoch;
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        let epoch = sim.machine(node).state.epoch;
         for effect in effects {
-            let Some((key, version, fresh)) = carried(effect) else { continue };
+            let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
             // Skip writes without a dot, because two of them may have the same timestamp.
             if version.dot.node == node && version.dot.counter > 0 {
-                self.stamped.entry(attempt.clone()).or_insert(version.epoch);
+                self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }
-            let stamped = self.stamped.get(&attempt).copied().unwrap_or(version.epoch);
-            if matches!(effect, Effect::Disk(Job::Write(_))) && fresh && stamped.0 + 1 < epoch.0 {
-                return Err(format!("{node} in {epoch} takes {:?} of {stamped}", version.dot));
+            let began_in = self.began_in.get(&attempt).copied().unwrap_or(version.epoch);
+            if matches!(effect, Effect::Disk(Job::Write(_))) && fresh && began_in.0 + 1 < epoch.0 {
+                return Err(format!("{node} in {epoch} takes {:?} of {began_in}", version.dot));
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Checks that nodes in the same epoch have the same ring, so that no request is refused for a ring mismatch.
 
 use super::{Invariant, Verdict};
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 
@@ -13,8 +13,8 @@ impl Invariant for Forks {
         "forks"
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, _effects: &[Effect]) -> Verdict {
-        let forks = site.machine(node).node.as_ref().map_or(0, |node| node.figures().forks);
+    fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+        let forks = sim.machine(node).node.as_ref().map_or(0, |node| node.stats().forks);
         if forks > 0 {
             Err(format!("{node} got a request from a node with a different ring in the same epoch"))
         } else {

@@ -4,7 +4,7 @@
 //! corrected.
 
 use super::{Invariant, Verdict};
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 
@@ -19,10 +19,10 @@ impl Invariant for Future {
         "future"
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, _effects: &[Effect]) -> Verdict {
-        let machine = site.machine(node);
-        let Some(logic) = machine.node.as_ref().filter(|_| !site.many_ahead) else { return Ok(()) };
-        let right_ms = machine.now(site.now_us).wall_ms - machine.ahead_ms;
+    fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+        let machine = sim.machine(node);
+        let Some(logic) = machine.node.as_ref().filter(|_| !sim.many_ahead) else { return Ok(()) };
+        let right_ms = machine.now(sim.now_us).wall_ms - machine.ahead_ms;
         let ahead_ms = logic.clock().ms().saturating_sub(right_ms);
         if ahead_ms > USUAL_MS { Err(format!("{node} gives timestamps {ahead_ms} ms ahead")) } else { Ok(()) }
     }

@@ -3,9 +3,9 @@
 //! This includes sloppy writes that reached no owner: the fallback nodes must have delivered their hints despite any
 //! crashes.
 
-use super::{Invariant, Replied, Verdict, stands};
+use super::{Invariant, Replied, Verdict, covers_write};
 use crate::log::PARTITION_BITS;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::limits::Limits;
@@ -25,10 +25,10 @@ impl Invariant for Handover {
         "handover"
     }
 
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
-        let Some(asked) = replied.asked else { return Ok(()) };
-        let synced = asked.request.durability.unwrap_or(site.plan.durability) == Durability::Sync;
-        if synced || !site.plan.loses_power() {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let Some(pending) = replied.pending else { return Ok(()) };
+        let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
+        if synced || !sim.plan.loses_power() {
             let written = |(_, key, reply): &(usize, usize, _)| match reply {
                 Ok(Answer::Written { written, acks, context, .. }) => Some((*key, *written, *acks, context.clone())),
                 _ => None,
@@ -38,22 +38,22 @@ impl Invariant for Handover {
         Ok(())
     }
 
-    fn settled(&mut self, site: &Site) -> Verdict {
+    fn recovered(&mut self, sim: &SimState) -> Verdict {
         // With the short disk queues of some plans, owners may refuse a hint repeatedly.
-        let busy = site.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
+        let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
             // A tombstone superseded the write and was then purged.
-            if site.is_purged(*key, *written) {
+            if sim.is_purged(*key, *written) {
                 continue;
             }
-            let key = &site.keys[*key];
+            let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |owner: &NodeId| {
-                let record = site.machine(*owner).disk.record(&engine_key);
-                stands(site, &record, *written, context.as_ref())
+                let record = sim.machine(*owner).disk.record(&engine_key);
+                covers_write(sim, &record, *written, context.as_ref())
             };
             let excused = busy && *acks == 0;
-            if !excused && !site.owners(key).iter().any(holds) {
+            if !excused && !sim.owners(key).iter().any(holds) {
                 return Err(format!(
                     "no owner of {key:?} holds {written:?}, which was acknowledged, nor anything later"
                 ));

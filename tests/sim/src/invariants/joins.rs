@@ -9,9 +9,9 @@
 use super::{Invariant, Verdict};
 use crate::clients::numbers;
 use crate::fault::Fault;
-use crate::history::{Act, At, Event};
+use crate::history::{Action, Event, TimeUs};
 use crate::log::PARTITION_BITS;
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 use mks_logic::model::id::Key;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::record::Record;
@@ -25,24 +25,24 @@ impl Invariant for Joins {
         "joins"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        if !site.plan.workload.is_joined() {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        if !sim.plan.workload.is_joined() {
             return Ok(());
         }
         // While the resolver is unavailable, a read returns all siblings and cannot show a tombstone among them.
-        let lenient = site.plan.faults.has(Fault::Resolver) || site.plan.faults.has(Fault::Quarantine);
-        let lenient_until = if lenient { site.healed_us } else { 0 };
-        for (at, key) in site.keys.iter().enumerate() {
-            let events: Vec<&Event> = site.history.events.iter().filter(|event| event.key == at).collect();
+        let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
+        let lenient_until = if lenient { sim.healed_us } else { 0 };
+        for (at, key) in sim.keys.iter().enumerate() {
+            let events: Vec<&Event> = sim.history.events.iter().filter(|event| event.key == at).collect();
             for read in &events {
-                let (Act::Read(seen), Some(ended)) = (&read.act, read.ended) else { continue };
+                let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
                 let shown = seen.iter().filter_map(|value| *value).collect();
                 let wrong = wrong(&events, &shown, (read.began, ended), read.began < lenient_until);
                 wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
             }
             // Short disk queues also reject anti-entropy jobs, so the owners may not converge.
-            if site.phase == Phase::Liveness && site.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
-                equal(site, key, &events)?;
+            if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
+                equal(sim, key, &events)?;
             }
         }
         Ok(())
@@ -50,21 +50,21 @@ impl Invariant for Joins {
 }
 
 /// Checks that all owners of a key store the same record, and that no acknowledged value is missing.
-fn equal(site: &Site, key: &Key, events: &[&Event]) -> Verdict {
-    let held = |owner| site.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));
-    let records: Vec<Record> = site.owners(key).into_iter().map(held).collect();
+fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
+    let held = |owner| sim.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));
+    let records: Vec<Record> = sim.owners(key).into_iter().map(held).collect();
     if let Some(pair) = records.windows(2).find(|pair| pair[0].encode() != pair[1].encode()) {
         return Err(format!("owners of {key:?} hold {:?} and {:?}", pair[0], pair[1]));
     }
     let versions = records.first().map_or(&[][..], Record::versions);
     let there = versions.iter().filter_map(|version| version.value.as_ref()).flat_map(|v| numbers(v)).collect();
-    let wrong = wrong(events, &there, (site.now_us, site.now_us), true);
+    let wrong = wrong(events, &there, (sim.now_us, sim.now_us), true);
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
 /// Returns why the history cannot explain a read of the values `there` between `began` and `ended`.
-fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (At, At), lenient: bool) -> Option<String> {
-    let deletes = || events.iter().filter(|event| event.act == Act::Write(None));
+fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
+    let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
     // Without a working resolver, later writes remain as siblings of the tombstone that replaced the earlier values.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
@@ -72,11 +72,11 @@ fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (At, At), len
     if !lenient && deletes().any(|delete| delete.ended.is_some_and(|at| at < began)) {
         return Some("a deleted key was resurrected".into());
     }
-    events.iter().find_map(|event| match event.act {
-        Act::Write(Some(value)) if there.contains(&value) => {
+    events.iter().find_map(|event| match event.action {
+        Action::Write(Some(value)) if there.contains(&value) => {
             (event.began >= ended).then(|| format!("{value} is not written yet"))
         }
-        Act::Write(Some(value)) => event.ended.is_some_and(|at| at < began).then(|| format!("{value} is lost")),
+        Action::Write(Some(value)) => event.ended.is_some_and(|at| at < began).then(|| format!("{value} is lost")),
         _ => None,
     })
 }
@@ -85,8 +85,8 @@ fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (At, At), len
 mod tests {
     use super::*;
 
-    fn write(value: Option<u64>, began: At, ended: impl Into<Option<At>>) -> Event {
-        Event { key: 0, act: Act::Write(value), began, ended: ended.into(), saw: BTreeSet::new() }
+    fn write(value: Option<u64>, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
+        Event { key: 0, action: Action::Write(value), began, ended: ended.into(), observed: BTreeSet::new() }
     }
 
     #[test]

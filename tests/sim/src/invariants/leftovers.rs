@@ -1,7 +1,7 @@
 //! Checks for leaks: at the end of a run, no node has state or disk jobs left from any operation.
 
 use super::{Invariant, Verdict};
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 use mks_logic::node::Load;
 
 #[derive(Debug, Default)]
@@ -12,11 +12,11 @@ impl Invariant for Leftovers {
         "leftovers"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        if site.phase != Phase::Liveness {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        if sim.phase != Phase::Liveness {
             return Ok(());
         }
-        for machine in site.present() {
+        for machine in sim.present() {
             let load = machine.node.as_ref().map(mks_logic::node::Node::load);
             if load != Some(Load::default()) || !machine.waiting.is_empty() {
                 return Err(format!("{}: {load:?}, {} jobs at the disk", machine.id, machine.waiting.len()));

@@ -2,7 +2,7 @@
 //! that it cannot decode.
 
 use super::{Invariant, Verdict};
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
 
 #[derive(Debug, Default)]
@@ -13,8 +13,8 @@ impl Invariant for Levels {
         "levels"
     }
 
-    fn learned(&mut self, site: &Site, node: NodeId) -> Verdict {
-        let machine = site.machine(node);
+    fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
+        let machine = sim.machine(node);
         let (level, supported) = (machine.state.level, machine.level);
         // The level does not wait for members that were declared dead.
         if level > supported && machine.state.has_living(node) {

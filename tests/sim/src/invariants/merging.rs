@@ -4,8 +4,8 @@
 //! The invariants `siblings` and `joins` check that the merged value contains all acknowledged writes.
 
 use super::{Invariant, Replied, Verdict};
-use crate::history::Act;
-use crate::site::{Phase, Site};
+use crate::history::Action;
+use crate::sim_state::{Phase, SimState};
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::answer::Answer;
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ pub(super) struct Merging;
 
 /// Whether the invariant applies to this run. A short disk queue may reject the resolver call, and the read then
 /// returns siblings.
-fn is_usual(site: &Site) -> bool {
-    site.plan.workload.is_merged() && site.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
+fn applies(sim: &SimState) -> bool {
+    sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }
 
 impl Invariant for Merging {
@@ -24,31 +24,31 @@ impl Invariant for Merging {
         "merging"
     }
 
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
-        if !is_usual(site) || site.phase != Phase::Liveness {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        if !applies(sim) || sim.phase != Phase::Liveness {
             return Ok(());
         }
         for (_, key, reply) in &replied.parts {
             if let Ok(Answer::Found { versions, .. }) = reply
                 && versions.len() > 1
             {
-                return Err(format!("{} shows {} siblings of {:?}", replied.node, versions.len(), site.keys[*key]));
+                return Err(format!("{} shows {} siblings of {:?}", replied.node, versions.len(), sim.keys[*key]));
             }
         }
         Ok(())
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        if !is_usual(site) {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        if !applies(sim) {
             return Ok(());
         }
         let mut shown: BTreeMap<usize, &Vec<Option<u64>>> = BTreeMap::new();
-        let last = site.history.events.iter().filter(|event| event.began >= site.last_looks_us);
+        let last = sim.history.events.iter().filter(|event| event.began >= sim.final_reads_us);
         for event in last.filter(|event| event.ended.is_some()) {
-            let Act::Read(seen) = &event.act else { continue };
+            let Action::Read(seen) = &event.action else { continue };
             let first = shown.entry(event.key).or_insert(seen);
             if *first != seen {
-                return Err(format!("of {:?}, one node shows {first:?}, and one {seen:?}", site.keys[event.key]));
+                return Err(format!("of {:?}, one node shows {first:?}, and one {seen:?}", sim.keys[event.key]));
             }
         }
         Ok(())

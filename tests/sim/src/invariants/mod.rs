@@ -17,24 +17,24 @@ mod liveness;
 mod merging;
 mod moves;
 mod order;
-mod outlines;
+mod meta_cache;
 mod phantoms;
 mod ranges;
 mod replaced;
 mod replies;
 mod rights;
 mod scrub;
-mod seals;
+mod tombstone_gc;
 mod sessions;
 pub mod siblings;
-mod stamps;
-mod sums;
+mod timestamps;
+mod digests;
 pub mod visibility;
 mod watched;
 
-use crate::clients::Asked;
+use crate::clients::PendingRequest;
 use crate::sessions::SessionRead;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::record::Record;
@@ -55,7 +55,7 @@ pub struct Replied<'a> {
     /// The node that sent the reply.
     pub node: NodeId,
     /// The request, or `None` if no request waits for this reply.
-    pub asked: Option<&'a Asked>,
+    pub pending: Option<&'a PendingRequest>,
     pub reply: &'a Reply,
     /// For each key of the request: the index of the event in the history, the index of the key, and the reply for that
     /// key.
@@ -65,10 +65,10 @@ pub struct Replied<'a> {
 impl<'a> Replied<'a> {
     /// Splits a reply into its parts for each key.
     #[must_use]
-    pub fn new(node: NodeId, asked: Option<&'a Asked>, reply: &'a Reply, site: &Site) -> Self {
-        let part = |(at, reply): (usize, Reply)| (at, site.history.events[at].key, reply);
-        let parts = |asked: &Asked| asked.answers(reply, site).into_iter().map(part).collect();
-        Self { node, asked, reply, parts: asked.map(parts).unwrap_or_default() }
+    pub fn new(node: NodeId, pending: Option<&'a PendingRequest>, reply: &'a Reply, sim: &SimState) -> Self {
+        let part = |(at, reply): (usize, Reply)| (at, sim.history.events[at].key, reply);
+        let parts = |pending: &PendingRequest| pending.answers(reply, sim).into_iter().map(part).collect();
+        Self { node, pending, reply, parts: pending.map(parts).unwrap_or_default() }
     }
 }
 
@@ -78,52 +78,52 @@ pub trait Invariant {
     fn name(&self) -> &'static str;
 
     /// Called before a node processes an input.
-    fn takes(&mut self, _site: &Site, _node: NodeId, _input: &Input) -> Verdict {
+    fn before_step(&mut self, _sim: &SimState, _node: NodeId, _input: &Input) -> Verdict {
         Ok(())
     }
 
     /// Called after a node has processed an input, before its effects are executed.
-    fn stepped(&mut self, _site: &Site, _node: NodeId, _effects: &[Effect]) -> Verdict {
+    fn after_step(&mut self, _sim: &SimState, _node: NodeId, _effects: &[Effect]) -> Verdict {
         Ok(())
     }
 
     /// Called after a node's group commit, whether it succeeded or failed.
-    fn committed(&mut self, _site: &Site, _node: NodeId, _group: &[WriteJob]) -> Verdict {
+    fn committed(&mut self, _sim: &SimState, _node: NodeId, _group: &[WriteJob]) -> Verdict {
         Ok(())
     }
 
     /// Called after a node has purged a tombstone. The key is given by its index.
-    fn purged(&mut self, _site: &Site, _node: NodeId, _key: usize, _stamp: Hlc) -> Verdict {
+    fn purged(&mut self, _sim: &SimState, _node: NodeId, _key: usize, _timestamp: Hlc) -> Verdict {
         Ok(())
     }
 
     /// Called after a node has applied an entry of the epoch log, or has started from its stored state.
-    fn learned(&mut self, _site: &Site, _node: NodeId) -> Verdict {
+    fn applied(&mut self, _sim: &SimState, _node: NodeId) -> Verdict {
         Ok(())
     }
 
     /// Called when a client receives a reply.
-    fn replied(&mut self, _site: &Site, _replied: &Replied<'_>) -> Verdict {
+    fn replied(&mut self, _sim: &SimState, _replied: &Replied<'_>) -> Verdict {
         Ok(())
     }
 
     /// Called when a watcher receives the answer to a poll.
-    fn polled(&mut self, _site: &Site, _watcher: usize, _polled: &Polled) -> Verdict {
+    fn polled(&mut self, _sim: &SimState, _watcher: usize, _polled: &Polled) -> Verdict {
         Ok(())
     }
 
     /// Called when a session read receives its reply.
-    fn read_in_session(&mut self, _site: &Site, _read: &SessionRead, _reply: &Reply) -> Verdict {
+    fn read_in_session(&mut self, _sim: &SimState, _read: &SessionRead, _reply: &Reply) -> Verdict {
         Ok(())
     }
 
     /// Called when the cluster has had time to recover from the faults, before any new request is sent.
-    fn settled(&mut self, _site: &Site) -> Verdict {
+    fn recovered(&mut self, _sim: &SimState) -> Verdict {
         Ok(())
     }
 
     /// Called at the end of a run that has had no violation.
-    fn ended(&mut self, _site: &Site) -> Verdict {
+    fn ended(&mut self, _sim: &SimState) -> Verdict {
         Ok(())
     }
 }
@@ -149,25 +149,25 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<merging::Merging>::default(),
         Box::<moves::Moves>::default(),
         Box::<order::Order>::default(),
-        Box::<outlines::Outlines>::default(),
+        Box::<meta_cache::MetaCache>::default(),
         Box::<phantoms::Phantoms>::default(),
         Box::<ranges::Ranges>::default(),
         Box::<replaced::Replaced>::default(),
         Box::<replies::Replies>::default(),
         Box::<rights::Rights>::default(),
         Box::<scrub::Scrub>::default(),
-        Box::<seals::Seals>::default(),
+        Box::<tombstone_gc::TombstoneGc>::default(),
         Box::<sessions::Sessions>::default(),
         Box::<siblings::Siblings>::default(),
-        Box::<stamps::Stamps>::default(),
-        Box::<sums::Sums>::default(),
+        Box::<timestamps::Timestamps>::default(),
+        Box::<digests::Digests>::default(),
         Box::<visibility::Visibility>::default(),
         Box::<watched::Watched>::default(),
     ]
 }
 
 /// If an effect writes a version to a replica, returns the key, the version and the write's `fresh` flag.
-pub(crate) fn carried(effect: &Effect) -> Option<(&Key, &Version, bool)> {
+pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
         Effect::Disk(Job::Write(job)) => Some((&job.key, &job.version, job.fresh)),
@@ -177,7 +177,7 @@ pub(crate) fn carried(effect: &Effect) -> Option<(&Key, &Version, bool)> {
 
 /// Whether a record contains or supersedes a write. The check uses `context` in a causal keyspace, and otherwise the
 /// timestamp. If owners merge values, a tombstone also supersedes all later writes.
-pub(crate) fn stands(site: &Site, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
-    let deleted = || site.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
+pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
+    let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))
 }

@@ -3,7 +3,7 @@
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 
 #[derive(Debug, Default)]
 pub(super) struct Moves;
@@ -13,24 +13,24 @@ impl Invariant for Moves {
         "moves"
     }
 
-    fn settled(&mut self, site: &Site) -> Verdict {
-        site.settled()
+    fn recovered(&mut self, sim: &SimState) -> Verdict {
+        sim.check_stable()
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        if site.phase != Phase::Liveness || !site.plan.moves() {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        if sim.phase != Phase::Liveness || !sim.plan.moves() {
             return Ok(());
         }
-        site.settled()?;
-        for key in &site.keys {
-            let (owners, engine_key) = (site.owners(key), key.engine_key(PARTITION_BITS));
-            let digest = |node: &_| site.machine(*node).disk.record(&engine_key).digest();
+        sim.check_stable()?;
+        for key in &sim.keys {
+            let (owners, engine_key) = (sim.owners(key), key.engine_key(PARTITION_BITS));
+            let digest = |node: &_| sim.machine(*node).disk.record(&engine_key).digest();
             let digests: Vec<u64> = owners.iter().map(digest).collect();
             if digests.windows(2).any(|pair| pair[0] != pair[1]) {
                 return Err(format!("the owners {owners:?} of {key:?} hold {digests:x?}"));
             }
             let holds = |machine: &&crate::machine::Machine| !machine.disk.record(&engine_key).is_empty();
-            if let Some(other) = site.present().filter(holds).find(|machine| !owners.contains(&machine.id)) {
+            if let Some(other) = sim.present().filter(holds).find(|machine| !owners.contains(&machine.id)) {
                 return Err(format!("{} holds {key:?}, which {owners:?} own", other.id));
             }
         }

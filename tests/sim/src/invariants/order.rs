@@ -9,8 +9,8 @@
 use super::{Invariant, Replied, Verdict};
 use crate::clients::{number, parts};
 use crate::fault::Fault;
-use crate::history::Act;
-use crate::site::Site;
+use crate::history::Action;
+use crate::sim_state::SimState;
 use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -24,7 +24,7 @@ type Write = (NodeId, u128, usize, u64);
 
 /// The id that matches an acknowledgement to its replica write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Question {
+enum AckId {
     Peer(Tag),
     Disk(JobId),
 }
@@ -42,15 +42,21 @@ struct Attempt {
 pub(super) struct Order {
     attempts: BTreeMap<Write, Attempt>,
     count: u64,
-    questions: BTreeMap<(NodeId, Question), (Write, u64)>,
+    sent: BTreeMap<(NodeId, AckId), (Write, u64)>,
 }
 
 impl Order {
-    fn asks(&mut self, site: &Site, node: NodeId, question: Question, (key, version): (&Key, &Version)) -> Verdict {
-        let (Some(value), Some(at)) = (&version.value, site.keys.iter().position(|known| known == key)) else {
+    fn record_write(
+        &mut self,
+        sim: &SimState,
+        node: NodeId,
+        ack_id: AckId,
+        (key, version): (&Key, &Version),
+    ) -> Verdict {
+        let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
             return Ok(());
         };
-        let write = (node, site.machine(node).opening, at, number(value));
+        let write = (node, sim.machine(node).boot_id, at, number(value));
         let Version { written, epoch, .. } = *version;
         self.count += 1;
         let number = self.count;
@@ -58,33 +64,33 @@ impl Order {
         let attempt = self.attempts.entry(write).or_insert_with(fresh);
         if attempt.written != written {
             let before = std::mem::replace(attempt, fresh());
-            if before.epoch == epoch && is_majority(site, key, &before.holders) {
+            if before.epoch == epoch && is_majority(sim, key, &before.holders) {
                 return Err(format!(
                     "{:?} held {value:?} of {key:?} with the timestamp {:?}, and {node} gives it {written:?}",
                     before.holders, before.written
                 ));
             }
         }
-        self.questions.insert((node, question), (write, attempt.number));
+        self.sent.insert((node, ack_id), (write, attempt.number));
         Ok(())
     }
 
-    fn holds(&mut self, node: NodeId, question: Question, holder: NodeId) {
-        let Some((write, attempt)) = self.questions.get(&(node, question)) else { return };
+    fn record_ack(&mut self, node: NodeId, ack_id: AckId, holder: NodeId) {
+        let Some((write, attempt)) = self.sent.get(&(node, ack_id)) else { return };
         if let Some(attempt) = self.attempts.get_mut(write).filter(|known| known.number == *attempt) {
             attempt.holders.insert(holder);
         }
     }
 }
 
-fn is_majority(site: &Site, key: &Key, holders: &BTreeSet<NodeId>) -> bool {
-    let owners = site.owners(key);
+fn is_majority(sim: &SimState, key: &Key, holders: &BTreeSet<NodeId>) -> bool {
+    let owners = sim.owners(key);
     2 * owners.iter().filter(|owner| holders.contains(owner)).count() > owners.len()
 }
 
-fn looks(site: &Site) -> bool {
-    let moves = site.plan.faults.has(Fault::Members) || site.plan.faults.has(Fault::Copies);
-    !site.plan.workload.is_causal() && !moves
+fn applies(sim: &SimState) -> bool {
+    let moves = sim.plan.faults.has(Fault::Members) || sim.plan.faults.has(Fault::Copies);
+    !sim.plan.workload.is_causal() && !moves
 }
 
 impl Invariant for Order {
@@ -92,14 +98,14 @@ impl Invariant for Order {
         "order"
     }
 
-    fn takes(&mut self, site: &Site, node: NodeId, input: &Input) -> Verdict {
-        if looks(site) {
+    fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
+        if applies(sim) {
             match input {
-                Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Held }, .. } => {
-                    self.holds(node, Question::Peer(*tag), *from);
+                Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Stored }, .. } => {
+                    self.record_ack(node, AckId::Peer(*tag), *from);
                 }
-                Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Held), .. }) => {
-                    self.holds(node, Question::Disk(*job), node)
+                Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Stored), .. }) => {
+                    self.record_ack(node, AckId::Disk(*job), node)
                 }
                 _ => {}
             }
@@ -107,14 +113,14 @@ impl Invariant for Order {
         Ok(())
     }
 
-    fn stepped(&mut self, site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
-        for effect in effects.iter().filter(|_| looks(site)) {
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        for effect in effects.iter().filter(|_| applies(sim)) {
             match effect {
                 Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, .. } => {
-                    self.asks(site, node, Question::Peer(*tag), (key, version))?;
+                    self.record_write(sim, node, AckId::Peer(*tag), (key, version))?;
                 }
                 Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
-                    self.asks(site, node, Question::Disk(job.job), (&job.key, &job.version))?;
+                    self.record_write(sim, node, AckId::Disk(job.job), (&job.key, &job.version))?;
                 }
                 _ => {}
             }
@@ -124,14 +130,15 @@ impl Invariant for Order {
 
     /// A majority that exists at the time of the reply also binds a retry. Other attempts are dropped, because the
     /// coordinator ignores later acknowledgements.
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
-        let Some(asked) = replied.asked else { return Ok(()) };
-        for (key, act) in parts(&asked.request) {
-            let (Act::Write(Some(value)), Some(at)) = (act, site.keys.iter().position(|known| known == key)) else {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let Some(pending) = replied.pending else { return Ok(()) };
+        for (key, action) in parts(&pending.request) {
+            let (Action::Write(Some(value)), Some(at)) = (action, sim.keys.iter().position(|known| known == key))
+            else {
                 continue;
             };
-            let write = (asked.node, asked.opening, at, value);
-            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(site, key, &attempt.holders)) {
+            let write = (pending.node, pending.boot_id, at, value);
+            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(sim, key, &attempt.holders)) {
                 self.attempts.remove(&write);
             }
         }

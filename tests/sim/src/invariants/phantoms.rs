@@ -3,7 +3,7 @@
 use super::{Invariant, Replied, Verdict};
 use crate::clients::numbers;
 use crate::log::PARTITION_BITS;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::protocol::answer::Answer;
 
 #[derive(Debug, Default)]
@@ -14,28 +14,28 @@ impl Invariant for Phantoms {
         "phantoms"
     }
 
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         for (_, key, reply) in &replied.parts {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
             let mut shown = versions.iter().filter_map(|v| v.value.as_ref()).flat_map(|value| numbers(value));
-            if let Some(value) = shown.find(|value| !site.history.asked.contains(&(*key, *value))) {
-                return Err(format!("{} shows {value}, which no client wrote to {:?}", replied.node, site.keys[*key]));
+            if let Some(value) = shown.find(|value| !sim.history.attempted.contains(&(*key, *value))) {
+                return Err(format!("{} shows {value}, which no client wrote to {:?}", replied.node, sim.keys[*key]));
             }
         }
         Ok(())
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
         // The stored states of a data type are not values that a client wrote.
-        if site.plan.workload.is_typed() {
+        if sim.plan.workload.is_typed() {
             return Ok(());
         }
-        for (at, key) in site.keys.iter().enumerate() {
+        for (at, key) in sim.keys.iter().enumerate() {
             let engine_key = key.engine_key(PARTITION_BITS);
-            for machine in &site.machines {
+            for machine in &sim.machines {
                 let record = machine.disk.record(&engine_key);
                 let strange =
-                    |value: &&bytes::Bytes| numbers(value).any(|number| !site.history.asked.contains(&(at, number)));
+                    |value: &&bytes::Bytes| numbers(value).any(|number| !sim.history.attempted.contains(&(at, number)));
                 if let Some(value) = record.versions().iter().filter_map(|v| v.value.as_ref()).find(strange) {
                     return Err(format!("{} holds {value:?}, which no client wrote to {key:?}", machine.id));
                 }

@@ -3,7 +3,7 @@
 
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::operation::Operation;
 
@@ -15,8 +15,8 @@ impl Invariant for Ranges {
         "ranges"
     }
 
-    fn replied(&mut self, _site: &Site, replied: &Replied<'_>) -> Verdict {
-        let operation = replied.asked.map(|asked| &asked.request.operation);
+    fn replied(&mut self, _sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let operation = replied.pending.map(|pending| &pending.request.operation);
         let (Some(Operation::List(listing)), Ok(Answer::Listed { found, count, rest, .. })) =
             (operation, replied.reply)
         else {
@@ -31,7 +31,7 @@ impl Invariant for Ranges {
         if !keys.is_sorted_by(|one, other| one < other) {
             return Err(format!("keys are out of order, or shown twice: {found:?}"));
         }
-        if let Some(key) = keys.iter().find(|key| !read.holds(key)) {
+        if let Some(key) = keys.iter().find(|key| !read.contains(key)) {
             return Err(format!("{key:?} is not in {read:?}"));
         }
         if found.len() > listing.limit as usize || *count != found.len() as u64 {

@@ -4,8 +4,8 @@
 //! - After recovery, no name is still reserved because of a running member.
 
 use super::{Invariant, Verdict};
-use crate::drops::{NAME, is_trial};
-use crate::site::{Phase, Site};
+use crate::drops::{NAME, is_temp_write};
+use crate::sim_state::{Phase, SimState};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::operation::Operation;
@@ -22,19 +22,19 @@ impl Invariant for Replaced {
         "replaced"
     }
 
-    fn takes(&mut self, site: &Site, node: NodeId, input: &Input) -> Verdict {
+    fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
         if let Input::Client { ticket, request } = input
             && let Operation::Put { key, .. } = &request.operation
-            && is_trial(*ticket)
-            && site.log.state.has_living(node)
-            && site.log.state.keyspace(NAME).is_some_and(|(id, _)| id > key.keyspace)
+            && is_temp_write(*ticket)
+            && sim.log.state.has_living(node)
+            && sim.log.state.keyspace(NAME).is_some_and(|(id, _)| id > key.keyspace)
         {
             self.misdirected.insert(*ticket, key.keyspace);
         }
         Ok(())
     }
 
-    fn stepped(&mut self, _site: &Site, node: NodeId, effects: &[Effect]) -> Verdict {
+    fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
             if let Effect::Reply { ticket, reply } = effect
                 && let Some(keyspace) = self.misdirected.remove(ticket)
@@ -46,9 +46,9 @@ impl Invariant for Replaced {
         Ok(())
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        let awaited = site.present().find(|machine| site.log.state.unreported_drop(machine.id).is_some());
-        match awaited.filter(|_| site.phase == Phase::Liveness) {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let awaited = sim.present().find(|machine| sim.log.state.unreported_drop(machine.id).is_some());
+        match awaited.filter(|_| sim.phase == Phase::Liveness) {
             Some(machine) => Err(format!("the name of a dropped keyspace still waits for {}", machine.id)),
             None => Ok(()),
         }

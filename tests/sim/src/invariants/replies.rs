@@ -2,7 +2,7 @@
 
 use super::{Invariant, Replied, Verdict};
 use crate::plan::{DEADLINE_MS, MS};
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 
 /// The tolerance for rounding: ticks are punctual, but clocks count whole microseconds.
 const LATE_US_MAX: u64 = 10;
@@ -15,26 +15,26 @@ impl Invariant for Replies {
         "replies"
     }
 
-    fn replied(&mut self, site: &Site, replied: &Replied<'_>) -> Verdict {
-        let Some(asked) = replied.asked else {
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let Some(pending) = replied.pending else {
             return Err(format!("{} answers twice: {:?}", replied.node, replied.reply));
         };
-        let machine = site.machine(asked.node);
+        let machine = sim.machine(pending.node);
         // A process that was suspended may reply late.
-        if machine.paused_until >= asked.sent_us && machine.paused_until > 0 {
+        if machine.paused_until >= pending.sent_us && machine.paused_until > 0 {
             return Ok(());
         }
-        let deadline_us = asked.request.deadline_ms.unwrap_or(DEADLINE_MS) * MS;
-        let took_us = machine.now(site.now_us).mono_us - asked.sent_mono_us;
+        let deadline_us = pending.request.deadline_ms.unwrap_or(DEADLINE_MS) * MS;
+        let took_us = machine.now(sim.now_us).mono_us - pending.sent_mono_us;
         if took_us > deadline_us + LATE_US_MAX {
             return Err(format!("{} took {took_us} of {deadline_us} us", replied.node));
         }
         Ok(())
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        if site.phase == Phase::Liveness && site.waiting > 0 {
-            return Err(format!("{} requests without a reply", site.waiting));
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        if sim.phase == Phase::Liveness && sim.waiting > 0 {
+            return Err(format!("{} requests without a reply", sim.waiting));
         }
         Ok(())
     }

@@ -6,14 +6,14 @@
 use super::{Invariant, Verdict};
 use crate::access::{IDS, USERS};
 use crate::fault::Fault;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
 /// The permissions to check: a right, a keyspace, and the grants that allow this right on this keyspace.
-const QUESTIONS: [(Right, &str, &[&str]); 6] = [
+const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),
     (Right::Read, "b", &[]),
@@ -104,8 +104,8 @@ pub(super) struct Rights {
 }
 
 impl Rights {
-    fn replay(&mut self, site: &Site) -> Verdict {
-        for (entry, state) in site.log.entries.iter().zip(&site.log.states).skip(self.models.len()) {
+    fn replay(&mut self, sim: &SimState) -> Verdict {
+        for (entry, state) in sim.log.entries.iter().zip(&sim.log.states).skip(self.models.len()) {
             let mut model = self.models.last().cloned().unwrap_or_default();
             if let Entry::Access { author, change } = entry
                 && state.access.revision > self.revision
@@ -134,15 +134,15 @@ impl Invariant for Rights {
         "rights"
     }
 
-    fn learned(&mut self, site: &Site, node: NodeId) -> Verdict {
-        let machine = site.machine(node);
-        if !site.plan.faults.has(Fault::Access) || machine.applied == 0 {
+    fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
+        let machine = sim.machine(node);
+        if !sim.plan.faults.has(Fault::Access) || machine.applied == 0 {
             return Ok(());
         }
-        self.replay(site)?;
+        self.replay(sim)?;
         let model = &self.models[machine.applied - 1];
         for credential in self.credentials() {
-            for (right, keyspace, covering) in QUESTIONS {
+            for (right, keyspace, covering) in PERMISSIONS {
                 let allowed = machine.enforced.rights(&credential).is_some_and(|r| r.allows(right, keyspace));
                 if allowed != model.allows(&credential, covering) {
                     let verb = if allowed { "allows" } else { "refuses" };

@@ -3,7 +3,7 @@
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
-use crate::site::{Phase, Site};
+use crate::sim_state::{Phase, SimState};
 
 #[derive(Debug, Default)]
 pub(super) struct Scrub;
@@ -13,19 +13,18 @@ impl Invariant for Scrub {
         "scrub"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        let accuses = |machine: &&crate::machine::Machine| {
-            machine.node.as_ref().is_some_and(|node| node.scrub_figures().altered > 0)
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let reports_corruption = |machine: &&crate::machine::Machine| {
+            machine.node.as_ref().is_some_and(|node| node.scrub_stats().altered > 0)
         };
-        if let Some(machine) = site.machines.iter().find(accuses).filter(|_| !site.plan.faults.has(Fault::BitFlip)) {
-            return Err(format!(
-                "{} reports corrupt records, but no corruption was injected",
-                machine.id
-            ));
+        if let Some(machine) =
+            sim.machines.iter().find(reports_corruption).filter(|_| !sim.plan.faults.has(Fault::BitFlip))
+        {
+            return Err(format!("{} reports corrupt records, but no corruption was injected", machine.id));
         }
-        let hurt = |machine: &&crate::machine::Machine| machine.disk.is_flipped();
-        match site.present().find(hurt) {
-            Some(machine) if site.phase == Phase::Liveness => {
+        let is_corrupt = |machine: &&crate::machine::Machine| machine.disk.is_flipped();
+        match sim.present().find(is_corrupt) {
+            Some(machine) if sim.phase == Phase::Liveness => {
                 Err(format!("{} still holds a damaged record", machine.id))
             }
             _ => Ok(()),

@@ -3,7 +3,7 @@
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::sessions::SessionRead;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 
@@ -15,14 +15,14 @@ impl Invariant for Sessions {
         "sessions"
     }
 
-    fn read_in_session(&mut self, site: &Site, read: &SessionRead, reply: &Reply) -> Verdict {
+    fn read_in_session(&mut self, sim: &SimState, read: &SessionRead, reply: &Reply) -> Verdict {
         // The invariant `tombstone-gc` checks the versions below the GC watermark.
-        let is_sealed = read.promised <= site.log.state.sealed(read.key.place(PARTITION_BITS).partition).clock;
+        let below_watermark = read.promised <= sim.log.state.watermark(read.key.place(PARTITION_BITS).partition).clock;
         match reply {
-            Ok(Answer::Found { latest, .. }) if *latest < read.promised && !is_sealed => {
+            Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {
                 Err(format!("{read:?} goes back to {latest:?}"))
             }
-            Err(OpError::BehindSession) if read.was_sealed => Err(format!("{read:?} waits below the watermark")),
+            Err(OpError::BehindSession) if read.below_watermark => Err(format!("{read:?} waits below the watermark")),
             _ => Ok(()),
         }
     }

@@ -7,8 +7,8 @@
 //! An unacknowledged write may take effect at any time after it began, or never.
 
 use super::{Invariant, Verdict};
-use crate::history::{Act, At, Event};
-use crate::site::Site;
+use crate::history::{Action, Event, TimeUs};
+use crate::sim_state::SimState;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Default)]
@@ -19,13 +19,13 @@ impl Invariant for Siblings {
         "siblings"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
         // The invariant `data-types` checks keyspaces with a data type.
-        if !site.plan.workload.is_causal() || site.plan.workload.is_typed() {
+        if !sim.plan.workload.is_causal() || sim.plan.workload.is_typed() {
             return Ok(());
         }
-        match violations(&site.history.events).first() {
-            Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", site.keys[read.key])),
+        match violations(&sim.history.events).first() {
+            Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
     }
@@ -34,25 +34,25 @@ impl Invariant for Siblings {
 /// When a value was written, acknowledged and superseded.
 #[derive(Clone, Copy)]
 struct Value {
-    began: At,
-    acked: Option<At>,
+    began: TimeUs,
+    acked: Option<TimeUs>,
     /// The time of the first acknowledgement of a write that superseded the value.
-    gone: Option<At>,
+    gone: Option<TimeUs>,
 }
 
-fn earlier(known: &mut Option<At>, at: At) {
+fn earlier(known: &mut Option<TimeUs>, at: TimeUs) {
     *known = Some(known.map_or(at, |known| known.min(at)));
 }
 
 fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, Value> {
     let mut values = BTreeMap::new();
     for event in events.clone() {
-        if let Act::Write(Some(value)) = event.act {
+        if let Action::Write(Some(value)) = event.action {
             values.insert(value, Value { began: event.began, acked: event.ended, gone: None });
         }
     }
-    for event in events.filter(|event| matches!(event.act, Act::Write(_))) {
-        for value in &event.saw {
+    for event in events.filter(|event| matches!(event.action, Action::Write(_))) {
+        for value in &event.observed {
             let Some(value) = values.get_mut(value) else { continue };
             event.ended.into_iter().for_each(|ended| earlier(&mut value.gone, ended));
         }
@@ -71,7 +71,7 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     for events in by_key.into_values() {
         let values = values(events.iter().copied());
         for read in &events {
-            let (Act::Read(seen), Some(ended)) = (&read.act, read.ended) else { continue };
+            let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let shown: Vec<u64> = seen.iter().filter_map(|value| *value).collect();
             if let Some(why) = wrong((&values, &events), &shown, read.began, ended) {
                 found.push(((*read).clone(), why));
@@ -83,20 +83,20 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
 
 /// Returns the values in `there`, and all values that these values or a delete supersede, directly or indirectly. Only
 /// writes that began before `ended` count.
-fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: At) -> BTreeSet<u64> {
+fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();
     loop {
         let before = open.len();
         open.retain(|event| {
-            let stands = match event.act {
-                Act::Write(value) => value.is_none_or(|value| accounted.contains(&value)),
-                Act::Read(_) => false,
+            let is_accounted = match event.action {
+                Action::Write(value) => value.is_none_or(|value| accounted.contains(&value)),
+                Action::Read(_) => false,
             };
-            if stands {
-                accounted.extend(&event.saw);
+            if is_accounted {
+                accounted.extend(&event.observed);
             }
-            !stands
+            !is_accounted
         });
         if open.len() == before {
             return accounted;
@@ -104,7 +104,12 @@ fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: At) -> BTreeSet<u6
     }
 }
 
-fn wrong((values, events): (&BTreeMap<u64, Value>, &[&Event]), shown: &[u64], began: At, ended: At) -> Option<String> {
+fn wrong(
+    (values, events): (&BTreeMap<u64, Value>, &[&Event]),
+    shown: &[u64],
+    began: TimeUs,
+    ended: TimeUs,
+) -> Option<String> {
     let distinct: BTreeSet<u64> = shown.iter().copied().collect();
     if distinct.len() < shown.len() {
         return Some("a value is there twice".into());
@@ -130,13 +135,19 @@ fn wrong((values, events): (&BTreeMap<u64, Value>, &[&Event]), shown: &[u64], be
 mod tests {
     use super::*;
 
-    fn write(value: u64, saw: &[u64], began: At, ended: impl Into<Option<At>>) -> Event {
-        Event { key: 0, act: Act::Write(Some(value)), began, ended: ended.into(), saw: saw.iter().copied().collect() }
+    fn write(value: u64, observed: &[u64], began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
+        Event {
+            key: 0,
+            action: Action::Write(Some(value)),
+            began,
+            ended: ended.into(),
+            observed: observed.iter().copied().collect(),
+        }
     }
 
-    fn is_sound(writes: &[Event], shown: &[u64], began: At, ended: At) -> bool {
-        let act = Act::Read(shown.iter().map(|value| Some(*value)).collect());
-        let read = Event { key: 0, act, began, ended: Some(ended), saw: BTreeSet::new() };
+    fn is_sound(writes: &[Event], shown: &[u64], began: TimeUs, ended: TimeUs) -> bool {
+        let action = Action::Read(shown.iter().map(|value| Some(*value)).collect());
+        let read = Event { key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
         violations(&[writes, &[read]].concat()).is_empty()
     }
 

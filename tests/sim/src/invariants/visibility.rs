@@ -6,8 +6,8 @@
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
-use crate::history::{Act, At, Event};
-use crate::site::Site;
+use crate::history::{Action, Event, TimeUs};
+use crate::sim_state::SimState;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -18,15 +18,15 @@ impl Invariant for Visibility {
         "visibility"
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
         // The invariants `siblings`, `data-types` and `joins` check these keyspaces.
-        if site.plan.workload.is_causal() || site.plan.workload.is_joined() {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
         // While a resolver fails, a read returns all siblings and cannot show a tombstone among them.
-        let lenient_until = if site.plan.faults.has(Fault::Resolver) { site.healed_us } else { 0 };
-        match violations(&site.history.events, lenient_until).first() {
-            Some(read) => Err(format!("of {:?}, nothing explains {read:?}", site.keys[read.key])),
+        let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
+        match violations(&sim.history.events, lenient_until).first() {
+            Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
     }
@@ -36,22 +36,22 @@ impl Invariant for Visibility {
 #[derive(Default)]
 struct Writes {
     /// The start and end time of the write of each value.
-    values: BTreeMap<u64, (At, Option<At>)>,
+    values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
     /// The start of each delete, with the latest end of all deletes up to it (`None` if any is unacknowledged). Every
     /// key starts as deleted.
-    deletes: Vec<(At, Option<At>)>,
+    deletes: Vec<(TimeUs, Option<TimeUs>)>,
     /// The end of each acknowledged write, with the latest start of all acknowledged writes up to it.
-    acked: Vec<(At, At)>,
+    acked: Vec<(TimeUs, TimeUs)>,
 }
 
 impl Writes {
     fn of<'a>(events: impl Iterator<Item = &'a Event>) -> Self {
         let mut writes = Self { deletes: vec![(0, Some(0))], ..Self::default() };
         for event in events {
-            match event.act {
-                Act::Write(Some(value)) => drop(writes.values.insert(value, (event.began, event.ended))),
-                Act::Write(None) => writes.deletes.push((event.began, event.ended)),
-                Act::Read(_) => continue,
+            match event.action {
+                Action::Write(Some(value)) => drop(writes.values.insert(value, (event.began, event.ended))),
+                Action::Write(None) => writes.deletes.push((event.began, event.ended)),
+                Action::Read(_) => continue,
             }
             writes.acked.extend(event.ended.map(|ended| (ended, event.began)));
         }
@@ -71,24 +71,24 @@ impl Writes {
     }
 
     /// The latest start of any write that was acknowledged before `by`.
-    fn settled(&self, by: At) -> At {
+    fn latest_start(&self, by: TimeUs) -> TimeUs {
         self.acked[..self.acked.partition_point(|(ended, _)| *ended < by)].last().map_or(0, |(_, began)| *began)
     }
 
-    fn explain(&self, value: Option<u64>, began: At, ended: At) -> bool {
+    fn explain(&self, value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {
         let write = match value {
             Some(value) => self.values.get(&value).copied(),
             None => self.deletes[..self.deletes.partition_point(|(began, _)| *began < ended)].last().copied(),
         };
-        let settled = self.settled(began);
-        write.is_some_and(|(began, end)| began < ended && end.is_none_or(|end| end >= settled))
+        let latest_start = self.latest_start(began);
+        write.is_some_and(|(began, end)| began < ended && end.is_none_or(|end| end >= latest_start))
     }
 }
 
 /// Returns all reads that a regular register could not have returned. A read that began before `lenient_until` passes
 /// if one of its siblings is valid, or if the key may be absent.
 #[must_use]
-pub fn violations(events: &[Event], lenient_until: At) -> Vec<Event> {
+pub fn violations(events: &[Event], lenient_until: TimeUs) -> Vec<Event> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
     for event in events {
         by_key.entry(event.key).or_default().push(event);
@@ -97,7 +97,7 @@ pub fn violations(events: &[Event], lenient_until: At) -> Vec<Event> {
     for events in by_key.into_values() {
         let writes = Writes::of(events.iter().copied());
         for read in events {
-            let (Act::Read(seen), Some(ended)) = (&read.act, read.ended) else { continue };
+            let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let explained = |value: &Option<u64>| writes.explain(*value, read.began, ended);
             let lenient = read.began < lenient_until;
             let single = lenient || seen.len() == 1;
@@ -112,24 +112,24 @@ pub fn violations(events: &[Event], lenient_until: At) -> Vec<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Saw;
+    use crate::history::Observed;
 
-    fn event(act: Act, began: At, ended: impl Into<Option<At>>) -> Event {
-        Event { key: 0, act, began, ended: ended.into(), saw: Saw::new() }
+    fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
+        Event { key: 0, action, began, ended: ended.into(), observed: Observed::new() }
     }
 
-    fn is_sound(writes: &[Event], value: Option<u64>, began: At, ended: At) -> bool {
-        let read = event(Act::Read(vec![value]), began, ended);
+    fn is_sound(writes: &[Event], value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {
+        let read = event(Action::Read(vec![value]), began, ended);
         violations(&[writes, &[read]].concat(), 0).is_empty()
     }
 
     #[test]
     fn a_read_returns_only_the_last_write_or_a_concurrent_write() {
         let writes = [
-            event(Act::Write(Some(1)), 10, 20),
-            event(Act::Write(Some(2)), 30, 40),
-            event(Act::Write(Some(3)), 50, None),
-            event(Act::Write(Some(4)), 65, 90),
+            event(Action::Write(Some(1)), 10, 20),
+            event(Action::Write(Some(2)), 30, 40),
+            event(Action::Write(Some(3)), 50, None),
+            event(Action::Write(Some(4)), 65, 90),
         ];
         let is_sound = |value, began, ended| is_sound(&writes, value, began, ended);
         assert!(is_sound(None, 5, 15) && !is_sound(None, 25, 26), "absent only before the first ack");
@@ -142,10 +142,10 @@ mod tests {
     #[test]
     fn a_deleted_value_stays_deleted() {
         let writes = [
-            event(Act::Write(Some(1)), 10, 20),
-            event(Act::Write(None), 30, 40),
-            event(Act::Write(Some(2)), 50, 60),
-            event(Act::Write(None), 70, None),
+            event(Action::Write(Some(1)), 10, 20),
+            event(Action::Write(None), 30, 40),
+            event(Action::Write(Some(2)), 50, 60),
+            event(Action::Write(None), 70, None),
         ];
         assert!(!is_sound(&writes, Some(1), 45, 46), "the delete was acknowledged");
         assert!(is_sound(&writes, None, 45, 46) && !is_sound(&writes, None, 65, 66));

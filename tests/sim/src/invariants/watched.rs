@@ -3,7 +3,7 @@
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;
-use crate::site::Site;
+use crate::sim_state::SimState;
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::watch::Polled;
@@ -18,9 +18,9 @@ impl Invariant for Watched {
         "watched"
     }
 
-    fn polled(&mut self, site: &Site, watcher: usize, polled: &Polled) -> Verdict {
+    fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {
         // A damaged record may have held the only copy of an unacknowledged write.
-        let is_ordered = site.plan.last_write_wins() && !site.plan.faults.has(Fault::BitFlip);
+        let is_ordered = sim.plan.last_write_wins() && !sim.plan.faults.has(Fault::BitFlip);
         let Some(source) = polled.cursor.source.filter(|_| is_ordered) else { return Ok(()) };
         for change in &polled.changes {
             let Some(written) = change.versions.iter().map(|version| version.written).max() else { continue };
@@ -32,8 +32,8 @@ impl Invariant for Watched {
         Ok(())
     }
 
-    fn ended(&mut self, site: &Site) -> Verdict {
-        match site.watchers_behind {
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        match sim.watchers_behind {
             0 => Ok(()),
             behind => Err(format!("{behind} watchers did not catch up")),
         }

@@ -1,18 +1,18 @@
 //! Batches of puts and deletes, mixed with single requests.
 
-use super::Work;
+use super::Generator;
 use mks_logic::protocol::operation::{Item, Operation};
 
-pub(super) fn invent(work: &mut Work<'_>) -> Operation {
-    match work.dice.below(100) {
-        0..45 => Operation::Get { key: work.key() },
-        45..65 => Operation::Put { key: work.key(), value: work.value() },
-        65..72 => Operation::Delete { key: work.key() },
+pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
+    match generator.rng.below(100) {
+        0..45 => Operation::Get { key: generator.key() },
+        45..65 => Operation::Put { key: generator.key(), value: generator.value() },
+        65..72 => Operation::Delete { key: generator.key() },
         _ => {
-            let keys = work.keys.to_vec();
+            let keys = generator.keys.to_vec();
             let item = |key| Item {
                 key,
-                value: (!work.dice.chance(20)).then(|| work.value()),
+                value: (!generator.rng.chance(20)).then(|| generator.value()),
                 context: None,
                 expires_ms: None,
             };

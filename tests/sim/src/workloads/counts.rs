@@ -1,11 +1,11 @@
 //! Increments and reads of a counter CRDT, whose view lists the counted operations.
 
-use super::{Invented, Kind, Work};
+use super::{Generated, Generator, Workload};
 
-pub(super) fn invent(work: &mut Work<'_>) -> Invented {
-    let key = work.key();
-    if work.dice.chance(35) {
-        return Kind::Counts.look(key).into();
+pub(super) fn generate(generator: &mut Generator<'_>) -> Generated {
+    let key = generator.key();
+    if generator.rng.chance(35) {
+        return Workload::Counts.read(key).into();
     }
-    Kind::Counts.write(key, work.value()).into()
+    Workload::Counts.write(key, generator.value()).into()
 }

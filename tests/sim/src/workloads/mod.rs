@@ -5,13 +5,13 @@ mod batches;
 mod carts;
 mod counts;
 mod deletes;
-mod graves;
+mod tombstones;
 mod joins;
 mod registers;
 mod sets;
 
-use crate::dice::Dice;
-use crate::history::Saw;
+use crate::history::Observed;
+use crate::rng::Rng;
 use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::Key;
@@ -19,7 +19,7 @@ use mks_logic::protocol::operation::Operation;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum Workload {
     /// Puts and gets.
     Registers,
     /// Puts, gets and deletes.
@@ -27,7 +27,7 @@ pub enum Kind {
     /// Batches that write several keys.
     Batches,
     /// Deletes of keys that are then unused until their tombstones are purged.
-    Graves,
+    Tombstones,
     /// Writes that supersede the siblings that the client has read.
     Carts,
     /// Chains of writes, each with the context of the previous write.
@@ -42,7 +42,7 @@ pub enum Kind {
     Additions,
 }
 
-impl Kind {
+impl Workload {
     /// The last-write-wins workloads, except `Tombstones`, which has its own plans.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
@@ -76,8 +76,8 @@ impl Kind {
 
     /// Returns a read of `key`: a view for a data type, and otherwise a get.
     #[must_use]
-    pub fn look(self, key: Key) -> Operation {
-        if self.is_typed() { Operation::View { key, question: Bytes::new() } } else { Operation::Get { key } }
+    pub fn read(self, key: Key) -> Operation {
+        if self.is_typed() { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } }
     }
 
     /// Returns a put of `value`, or the data type operation that adds `value`.
@@ -97,7 +97,7 @@ impl Kind {
             Self::Registers => "registers",
             Self::Deletes => "deletes",
             Self::Batches => "batches",
-            Self::Graves => "tombstones",
+            Self::Tombstones => "tombstones",
             Self::Carts => "carts",
             Self::Sets => "sets",
             Self::Unions => "unions",
@@ -108,34 +108,34 @@ impl Kind {
     }
 
     /// Generates a client's next operation.
-    pub fn invent(self, work: &mut Work<'_>) -> Invented {
+    pub fn generate(self, generator: &mut Generator<'_>) -> Generated {
         match self {
-            Self::Registers => registers::invent(work).into(),
-            Self::Deletes => deletes::invent(work).into(),
-            Self::Batches => batches::invent(work).into(),
-            Self::Graves => graves::invent(work).into(),
-            Self::Carts | Self::Unions => carts::invent(work),
-            Self::Joins => joins::invent(work).into(),
-            Self::Sets => sets::invent(work),
-            Self::Counts => counts::invent(work),
-            Self::Additions => additions::invent(work),
+            Self::Registers => registers::generate(generator).into(),
+            Self::Deletes => deletes::generate(generator).into(),
+            Self::Batches => batches::generate(generator).into(),
+            Self::Tombstones => tombstones::generate(generator).into(),
+            Self::Carts | Self::Unions => carts::generate(generator),
+            Self::Joins => joins::generate(generator).into(),
+            Self::Sets => sets::generate(generator),
+            Self::Counts => counts::generate(generator),
+            Self::Additions => additions::generate(generator),
         }
     }
 }
 
 /// A generated operation, with the causal context of its client.
 #[derive(Debug)]
-pub struct Invented {
+pub struct Generated {
     pub operation: Operation,
     /// The context that a put or delete carries.
     pub context: Option<Context>,
     /// The values that the client has seen, for each part of the operation. Empty if the client has seen no values.
-    pub saw: Vec<Saw>,
+    pub observed: Vec<Observed>,
 }
 
-impl From<Operation> for Invented {
+impl From<Operation> for Generated {
     fn from(operation: Operation) -> Self {
-        Self { operation, context: None, saw: Vec::new() }
+        Self { operation, context: None, observed: Vec::new() }
     }
 }
 
@@ -145,55 +145,55 @@ pub struct Known {
     /// The context of the last reply.
     pub context: Option<Context>,
     /// The values that the client read with `context`, or wrote.
-    pub saw: Saw,
+    pub observed: Observed,
 }
 
 /// The inputs from which a workload generates an operation.
 #[derive(Debug)]
-pub struct Work<'a> {
-    pub dice: &'a mut Dice,
+pub struct Generator<'a> {
+    pub rng: &'a mut Rng,
     pub keys: &'a [Key],
     /// The last value that was written.
     pub serial: &'a mut u64,
     /// What the client has seen, by key index.
     pub known: &'a BTreeMap<usize, Known>,
     /// Each key gets one value before it is deleted, instead of several values.
-    pub once: bool,
+    pub delete_once: bool,
 }
 
-impl Work<'_> {
+impl Generator<'_> {
     /// Picks the index of a random key.
     fn at(&mut self) -> usize {
-        self.dice.below(self.keys.len() as u64) as usize
+        self.rng.below(self.keys.len() as u64) as usize
     }
 
-    fn get(&self, at: usize) -> Invented {
+    fn get(&self, at: usize) -> Generated {
         Operation::Get { key: self.keys[at].clone() }.into()
     }
 
     /// Returns a put of a new value. If `informed`, the put supersedes the values that the client has seen.
-    fn put(&mut self, at: usize, informed: bool) -> Invented {
+    fn put(&mut self, at: usize, informed: bool) -> Generated {
         let operation = Operation::Put { key: self.keys[at].clone(), value: self.value() };
         self.known.get(&at).filter(|_| informed).map_or_else(
             || operation.clone().into(),
-            |known| Invented {
+            |known| Generated {
                 operation: operation.clone(),
                 context: known.context.clone(),
-                saw: vec![known.saw.clone()],
+                observed: vec![known.observed.clone()],
             },
         )
     }
 
     /// Returns a delete of the values that the client has seen, or a get if the client has not seen the key.
-    fn delete(&self, at: usize) -> Invented {
+    fn delete(&self, at: usize) -> Generated {
         let Some(known) = self.known.get(&at) else { return self.get(at) };
         let operation = Operation::Delete { key: self.keys[at].clone() };
-        Invented { operation, context: known.context.clone(), saw: vec![known.saw.clone()] }
+        Generated { operation, context: known.context.clone(), observed: vec![known.observed.clone()] }
     }
 
     /// Picks a random key.
     pub fn key(&mut self) -> Key {
-        self.keys[self.dice.below(self.keys.len() as u64) as usize].clone()
+        self.keys[self.rng.below(self.keys.len() as u64) as usize].clone()
     }
 
     /// Returns a value that no client has written before.

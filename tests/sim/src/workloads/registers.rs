@@ -1,11 +1,11 @@
 //! Puts and gets.
 
-use super::Work;
+use super::Generator;
 use mks_logic::protocol::operation::Operation;
 
-pub(super) fn invent(work: &mut Work<'_>) -> Operation {
-    if work.dice.chance(45) {
-        return Operation::Get { key: work.key() };
+pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
+    if generator.rng.chance(45) {
+        return Operation::Get { key: generator.key() };
     }
-    Operation::Put { key: work.key(), value: work.value() }
+    Operation::Put { key: generator.key(), value: generator.value() }
 }

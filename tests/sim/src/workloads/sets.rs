@@ -1,26 +1,26 @@
 //! Chains of puts, each with the context of the previous write, and batches over all keys.
 
-use super::{Invented, Work};
+use super::{Generated, Generator};
 use mks_logic::protocol::operation::{Item, Operation};
 
-pub(super) fn invent(work: &mut Work<'_>) -> Invented {
-    let at = work.at();
-    match work.dice.below(100) {
-        0..30 => work.get(at),
-        30..75 => work.put(at, true),
-        75..80 => work.put(at, false),
-        80..85 => work.delete(at),
+pub(super) fn generate(generator: &mut Generator<'_>) -> Generated {
+    let at = generator.at();
+    match generator.rng.below(100) {
+        0..30 => generator.get(at),
+        30..75 => generator.put(at, true),
+        75..80 => generator.put(at, false),
+        80..85 => generator.delete(at),
         _ => {
-            let (mut items, mut saw) = (Vec::new(), Vec::new());
-            for at in 0..work.keys.len() {
-                let known = work.known.get(&at).cloned();
-                let deletes = known.is_some() && work.dice.chance(20);
+            let (mut items, mut observed) = (Vec::new(), Vec::new());
+            for at in 0..generator.keys.len() {
+                let known = generator.known.get(&at).cloned();
+                let deletes = known.is_some() && generator.rng.chance(20);
                 let known = known.unwrap_or_default();
-                let value = (!deletes).then(|| work.value());
-                items.push(Item { key: work.keys[at].clone(), value, context: known.context, expires_ms: None });
-                saw.push(known.saw);
+                let value = (!deletes).then(|| generator.value());
+                items.push(Item { key: generator.keys[at].clone(), value, context: known.context, expires_ms: None });
+                observed.push(known.observed);
             }
-            Invented { operation: Operation::Batch { items }, context: None, saw }
+            Generated { operation: Operation::Batch { items }, context: None, observed }
         }
     }
 }

@@ -57,7 +57,7 @@ pub(super) enum WireError {
     #[error("bytes are left over")]
     Trailing,
     #[error("no space for another item")]
-    NoRoom,
+    NoSpace,
 }
 
 /// A datagram that is decoded completely before any part of it is used.
@@ -174,7 +174,7 @@ impl Item {
 
     fn put(&self, buf: &mut impl BufMut) -> Result<(), WireError> {
         if buf.remaining_mut() < self.len {
-            return Err(WireError::NoRoom);
+            return Err(WireError::NoSpace);
         }
         buf.put_slice(&self.bytes[..self.len]);
         Ok(())
@@ -357,7 +357,7 @@ mod tests {
     fn an_item_that_does_not_fit_leaves_the_buffer_unchanged() {
         let member = Member::alive(Identity::new(NodeId(u64::MAX), Incarnation(u64::MAX)));
         let mut buf = Vec::new().limit(10);
-        assert_eq!(write_member(&member, &mut buf), Err(WireError::NoRoom));
+        assert_eq!(write_member(&member, &mut buf), Err(WireError::NoSpace));
         assert!(buf.get_ref().is_empty());
     }
 

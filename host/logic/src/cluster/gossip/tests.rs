@@ -57,12 +57,12 @@ impl Net {
         let incarnation = Incarnation(highest + 1);
         let member = cluster::Member {
             directory: u128::from(id.0),
-            opening: u128::from(incarnation.0),
+            boot_id: u128::from(incarnation.0),
             incarnation,
             addresses: cluster::Addresses::default(),
             zone: String::new(),
             weight: 100,
-            standing: cluster::Standing::Up,
+            state: cluster::MemberState::Up,
         };
         self.members.insert(id, member);
         let seed = self.draw();
@@ -109,8 +109,8 @@ impl Net {
             assert_ne!(to, from);
             assert!(data.len() <= DATAGRAM_BYTES_MAX);
             (self.now, from, to, &data).hash(&mut self.trace);
-            let (delay, dice) = (500 + self.draw() % 4_500, self.draw() % 100);
-            if dice >= self.loss_percent {
+            let (delay, roll) = (500 + self.draw() % 4_500, self.draw() % 100);
+            if roll >= self.loss_percent {
                 self.sent += 1;
                 self.wire.insert((self.now + delay, self.sent), (from, incarnation, to, data));
             }
@@ -177,7 +177,7 @@ impl Net {
     }
 
     /// Runs until a datagram from node 1 to node 2 is in flight, and returns a copy of it.
-    fn caught(&mut self) -> Bytes {
+    fn capture(&mut self) -> Bytes {
         loop {
             let found = self.wire.values().find(|(from, _, to, _)| (from.0, to.0) == (1, 2));
             if let Some((_, _, _, data)) = found {
@@ -431,7 +431,7 @@ fn member_table_and_timers_are_bounded_by_the_member_list() {
 fn each_kind_of_invalid_datagram_is_dropped_with_its_reason() {
     let mut net = Net::new(3, 2);
     net.run(2 * SECOND);
-    let data = net.caught();
+    let data = net.capture();
     let now = net.clock();
     let one = net.members[&NodeId(1)].incarnation;
     let mut try_at = |to: u64, from: u64, incarnation: Incarnation, data: &[u8]| {
@@ -537,7 +537,7 @@ proptest! {
             net.deliver(NodeId(1), one, NodeId(2), data);
         }
         for (at, value) in flips {
-            let mut data = net.caught().to_vec();
+            let mut data = net.capture().to_vec();
             let at = at.index(data.len());
             data[at] ^= value;
             net.deliver(NodeId(1), one, NodeId(2), &data);

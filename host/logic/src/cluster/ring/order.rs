@@ -49,7 +49,7 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     let none = vec![0; column.len()];
     let column_quotas = column_quotas(layout, &quotas, if previous.is_some() { &column } else { &none });
     for position in (1..width).rev() {
-        Column::new(layout, table, position, &column_quotas).settle();
+        Column::new(layout, table, position, &column_quotas).balance();
     }
 }
 
@@ -78,15 +78,15 @@ impl<'a> Column<'a> {
     }
 
     /// Swaps owners along shortest augmenting paths, from nodes above their quota for this position to nodes below it.
-    fn settle(&mut self) {
+    fn balance(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
-            while self.load(node) > self.quotas[node as usize] && self.chain(node) {}
+            while self.load(node) > self.quotas[node as usize] && self.augment(node) {}
         }
     }
 
     /// Frees `start` of this position in one partition, by a path of swaps that ends at a node below its quota. Returns
     /// `false` if there is no such path.
-    fn chain(&mut self, start: u32) -> bool {
+    fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
         let mut found = None;

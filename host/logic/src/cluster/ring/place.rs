@@ -13,21 +13,21 @@ pub(super) const OPEN: u32 = u32::MAX;
 
 /// Maximum number of placement checks in one solve, which takes a few seconds. Beyond it, the search for augmenting
 /// paths gives up. The ring is then assigned from scratch, which is valid but moves more data.
-const CHAIN_CHECKS_MAX: u64 = 400_000_000;
+const PATH_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.
 type Leftovers = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
 /// Returns the owners of all partitions, as `partitions * width` node indices.
 pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftovers) -> Vec<u32> {
-    previous.and_then(|previous| hand_over(layout, previous, leftovers)).unwrap_or_else(|| deal(layout))
+    previous.and_then(|previous| rebalance(layout, previous, leftovers)).unwrap_or_else(|| assign_fresh(layout))
 }
 
 /// Assigns all partitions from scratch.
 ///
 /// Invariant: no remaining quota of a zone or node exceeds the remaining partitions. One that reaches this bound must
 /// be in every remaining partition, and is chosen first. So the greedy choice never gets stuck.
-fn deal(layout: &Layout) -> Vec<u32> {
+fn assign_fresh(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
     let mut left = quotas.clone();
@@ -94,27 +94,27 @@ fn first<T: Ord>(items: &mut [T], count: usize) {
 }
 
 /// Rebalances `previous` with as few moves as possible. `None` if augmenting paths could not meet all quotas.
-fn hand_over(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
-    let mut hand = HandOver::new(layout, previous, leftovers);
-    hand.fill_open();
+fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
+    let mut state = Rebalance::new(layout, previous, leftovers);
+    state.fill_open();
     for by_column in [true, false] {
-        hand.unload(by_column);
+        state.unload(by_column);
     }
-    hand.chains().then(|| {
-        for row in hand.table.chunks_mut(layout.width) {
-            let spread = layout.is_spread(row, &hand.spread);
+    state.augment_all().then(|| {
+        for row in state.table.chunks_mut(layout.width) {
+            let spread = layout.is_spread(row, &state.spread);
             if !spread {
                 let before: Vec<u32> = row.to_vec();
                 let at = |node| before.iter().position(|&n| n == node).unwrap_or(0) as u64;
                 order::by_rank(layout, row, at);
             }
         }
-        hand.table
+        state.table
     })
 }
 
 /// The working state of a rebalancing: a slot table that may still have open slots and unmet quotas.
-struct HandOver<'a> {
+struct Rebalance<'a> {
     layout: &'a Layout,
     spread: Spread,
     /// The node index in each of the `partitions * width` slots, or [`OPEN`].
@@ -135,7 +135,7 @@ struct HandOver<'a> {
     checks: u64,
 }
 
-impl<'a> HandOver<'a> {
+impl<'a> Rebalance<'a> {
     fn new(layout: &'a Layout, previous: &Ring, leftovers: &Leftovers) -> Self {
         let width = layout.width;
         let index: BTreeMap<NodeId, u32> = layout.nodes.iter().zip(0..).map(|(&node, i)| (node, i)).collect();
@@ -152,7 +152,7 @@ impl<'a> HandOver<'a> {
         let is_owner = |(partition, node): &(usize, u32)| before[partition * width..][..width].contains(node);
         let leftovers = left.filter(|one| !is_owner(one)).collect();
         let spread = layout.spread(width);
-        crowd_out(layout, &spread, &mut table);
+        open_crowded_slots(layout, &spread, &mut table);
         let mut held = vec![Vec::new(); layout.nodes.len()];
         let mut column = vec![0; layout.nodes.len() * width];
         for (slot, &node) in table.iter().enumerate().filter(|&(_, &node)| node != OPEN) {
@@ -193,7 +193,7 @@ impl<'a> HandOver<'a> {
     }
 
     /// Whether `node` can replace the owner of `slot` without owning the partition twice or violating the zone spread.
-    fn may(&self, slot: u32, node: u32) -> bool {
+    fn may_take(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
         let others = || row.iter().zip(start as u32..).filter(|&(_, at)| at != slot).map(|(&other, _)| other);
@@ -243,7 +243,7 @@ impl<'a> HandOver<'a> {
             let urgency = urgency(missing, self.quota(*node), scatter(p, u64::from(*node)));
             (self.had(slot, *node), urgency, Reverse(*node))
         };
-        self.under.iter().copied().filter(wants).filter(|&node| self.may(slot, node)).max_by_key(key)
+        self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
     /// Fills the open slots: first with nodes that are below their quota for this position, then with any node below
@@ -292,7 +292,7 @@ impl<'a> HandOver<'a> {
     }
 
     /// Moves the remaining slots along augmenting paths. Returns whether all slots are filled and all quotas are met.
-    fn chains(&mut self) -> bool {
+    fn augment_all(&mut self) -> bool {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         loop {
             open.retain(|&slot| self.table[slot as usize] == OPEN);
@@ -301,8 +301,8 @@ impl<'a> HandOver<'a> {
             if open.is_empty() && over.is_empty() {
                 return self.under.is_empty();
             }
-            let Some(chain) = self.chain(&open, &over) else { return false };
-            self.repeat(&chain, &open);
+            let Some(path) = self.augment(&open, &over) else { return false };
+            self.repeat(&path, &open);
         }
     }
 
@@ -311,7 +311,7 @@ impl<'a> HandOver<'a> {
     /// A path starts at an open slot or a node above its quota, and ends at a node below its quota. Each node on it
     /// takes a slot from its predecessor. A step costs 1 if it causes an additional fetch. Slots that move anyway, and
     /// nodes that still have the data, cost 0. So this is a 0-1 breadth-first search.
-    fn chain(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
+    fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
         let mut search = Search::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
         open.iter().for_each(|&slot| self.reach(slot, 0, &mut search));
@@ -322,7 +322,7 @@ impl<'a> HandOver<'a> {
             }
             for i in 0..self.held[node as usize].len() {
                 let slot = self.held[node as usize][i];
-                if self.checks > CHAIN_CHECKS_MAX {
+                if self.checks > PATH_CHECKS_MAX {
                     return None;
                 }
                 if !self.on_path(node, slot, &search) {
@@ -347,21 +347,21 @@ impl<'a> HandOver<'a> {
     ///
     /// The path stays the cheapest, because augmenting never makes another path cheaper. A new search for each slot
     /// would be too slow when thousands of partitions move.
-    fn repeat(&mut self, chain: &[Step], open: &[u32]) {
+    fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
-        let mut slots: Vec<_> = chain.iter().map(|step| slots_of(step.from).into_iter()).collect();
-        let (Some(last), Some(first)) = (chain.first(), chain.last()) else { return };
+        let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
+        let (Some(last), Some(first)) = (path.first(), path.last()) else { return };
         while self.load(last.to) < self.quota(last.to)
             && (first.from == OPEN || self.load(first.from) > self.quota(first.from))
         {
             let mut taken: Vec<(u32, u32)> = Vec::new();
-            for (step, slots) in chain.iter().zip(&mut slots) {
+            for (step, slots) in path.iter().zip(&mut slots) {
                 let partition = |slot: u32| slot as usize / self.layout.width;
                 let fits = |&slot: &u32| {
                     self.table[slot as usize] == step.from
                         && taken.iter().all(|&(other, _)| partition(other) != partition(slot))
                         && self.costs(slot, step.to) == step.costs
-                        && self.may(slot, step.to)
+                        && self.may_take(slot, step.to)
                 };
                 let Some(slot) = slots.find(fits) else { return };
                 taken.push((slot, step.to));
@@ -383,7 +383,7 @@ impl<'a> HandOver<'a> {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
             let cost = cost + u32::from(self.costs(slot, node));
-            if cost < search.cost[node as usize] && self.may(slot, node) {
+            if cost < search.cost[node as usize] && self.may_take(slot, node) {
                 search.push(node, cost, Some(slot));
                 let found = search.found.map_or(u32::MAX, |found| search.cost[found as usize]);
                 if self.load(node) < self.quota(node) && cost < found {
@@ -465,7 +465,7 @@ struct Step {
 }
 
 /// Opens the slots whose owners violate the zone spread after a change of zones or of the width.
-fn crowd_out(layout: &Layout, spread: &Spread, table: &mut [u32]) {
+fn open_crowded_slots(layout: &Layout, spread: &Spread, table: &mut [u32]) {
     for row in table.chunks_mut(layout.width) {
         loop {
             let count = |zone: usize| row.iter().filter(|&&n| n != OPEN && layout.zone(n) == zone).count();

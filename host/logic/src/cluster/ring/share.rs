@@ -103,10 +103,10 @@ impl Layout {
 
     /// The zone limits for the first `prefix` owners, using the smallest cap per zone that fits all of them.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
-        let room = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
-        let cap = (1..=prefix).find(|&cap| room(cap) >= prefix).unwrap_or(prefix);
+        let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
+        let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
         let count = |cap: usize| self.zones.iter().map(|zone| zone.len().min(cap) as u8).collect();
-        Spread { low: count(cap - 1), high: count(cap), extra: prefix - room(cap - 1) }
+        Spread { low: count(cap - 1), high: count(cap), extra: prefix - capacity(cap - 1) }
     }
 
     /// Whether the owners in `row` satisfy `spread`, and every prefix of `row` is spread over zones too.

@@ -238,10 +238,10 @@ fn an_invalid_ring_fails_verification() {
     assert_eq!(verify(&|_| ()), Ok(()));
     let (p, first, second) = (PartitionId(0), good.owners[0], good.owners[1]);
     assert_eq!(verify(&|o| o.truncate(45)), Err(RingError::Shape { slots: 45, expected: 48 }));
-    assert_eq!(verify(&|o| o[0] = NodeId(9)), Err(RingError::Stranger { partition: p, node: NodeId(9) }));
+    assert_eq!(verify(&|o| o[0] = NodeId(9)), Err(RingError::NotMember { partition: p, node: NodeId(9) }));
     assert_eq!(verify(&|o| o[1] = first), Err(RingError::Repeated { partition: p, node: first }));
     let neighbour = NodeId(if second.0 > 3 { second.0 - 3 } else { second.0 + 3 });
-    assert_eq!(verify(&|o| o[0] = neighbour), Err(RingError::Crowded(p)));
+    assert_eq!(verify(&|o| o[0] = neighbour), Err(RingError::TooFewZones(p)));
     let unbalanced = verify(&|o| (0..48).filter(|i| o[*i].0 > 3).collect::<Vec<_>>().iter().for_each(|&i| o[i].0 -= 3));
     assert_eq!(unbalanced, Err(RingError::Unbalanced { node: NodeId(1), slots: 16, allowed: 8 }));
 }

@@ -3,20 +3,20 @@
 use super::*;
 use crate::model::time::Hlc;
 
-fn wish(wish: Wish) -> Entry {
-    Entry::Change { wish, seen: None }
+fn request(request: ChangeRequest) -> Entry {
+    Entry::Change { request, seen: None }
 }
 
 pub(super) fn accept(node: u64) -> Entry {
-    wish(Wish::Accept { node: NodeId(node) })
+    request(ChangeRequest::Accept { node: NodeId(node) })
 }
 
 pub(super) fn leave(node: u64, dead: bool) -> Entry {
-    wish(Wish::Leave { node: NodeId(node), dead })
+    request(ChangeRequest::Leave { node: NodeId(node), dead })
 }
 
 fn replace(gone: u64, by: u64, dead: bool) -> Entry {
-    wish(Wish::Replace { gone: NodeId(gone), by: NodeId(by), dead })
+    request(ChangeRequest::Replace { gone: NodeId(gone), by: NodeId(by), dead })
 }
 
 pub(super) fn apply(state: &mut State, entries: &[Entry]) {
@@ -68,7 +68,7 @@ fn four() -> State {
 fn a_joining_node_gets_its_share_when_it_is_accepted() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41)]);
-    assert_eq!((state.members[&NodeId(4)].standing, state.begin_entry()), (Standing::Joining, None));
+    assert_eq!((state.members[&NodeId(4)].state, state.begin_entry()), (MemberState::Joining, None));
     apply(&mut state, &[accept(4)]);
     let old = state.ring.clone().unwrap();
     begin(&mut state);
@@ -89,16 +89,16 @@ fn writes_need_both_rings_and_reads_follow_the_cutover() {
     let change = state.change.clone().unwrap();
     let (&moving, still) = (change.waits.keys().next().unwrap(), (0..16).map(PartitionId));
     let still = still.into_iter().find(|p| change.is_cut(*p)).unwrap();
-    let tables = state.tables(moving, KeyspaceId(1));
-    assert_eq!((tables.read, tables.next), (tables.old, Some(change.next.owners(moving, 3))));
-    assert_eq!(tables.all().len(), 4);
-    assert_eq!(state.tables(still, KeyspaceId(1)).next, None, "an unmoved partition has no next owners");
+    let owners = state.owners_of(moving, KeyspaceId(1));
+    assert_eq!((owners.read, owners.next), (owners.old, Some(change.next.owners(moving, 3))));
+    assert_eq!(owners.all().len(), 4);
+    assert_eq!(state.owners_of(still, KeyspaceId(1)).next, None, "an unmoved partition has no next owners");
     assert!(state.holds(NodeId(4), moving, 3) && !state.holds(NodeId(4), still, 3));
     apply(&mut state, &[Entry::Hold { change: change.id, node: NodeId(4), partitions: vec![moving] }]);
-    let tables = state.tables(moving, KeyspaceId(1));
-    assert_eq!(Some(tables.read), tables.next, "cut over: reads use the next ring, writes both");
+    let owners = state.owners_of(moving, KeyspaceId(1));
+    assert_eq!(Some(owners.read), owners.next, "cut over: reads use the next ring, writes both");
     complete(&mut state);
-    assert_eq!(state.tables(moving, KeyspaceId(1)).next, None);
+    assert_eq!(state.owners_of(moving, KeyspaceId(1)).next, None);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_leaving_node_is_removed_only_after_it_has_transferred_its_data() {
     begin(&mut state);
     check_refusal("n4 owns partitions", &state, &Entry::Left { node: NodeId(4) }, Why::Order("still owns"));
     complete(&mut state);
-    assert_eq!(state.members[&NodeId(4)].standing, Standing::Leaving);
+    assert_eq!(state.members[&NodeId(4)].state, MemberState::Leaving);
     assert_eq!(state.ring.as_ref().unwrap().owned_by(NodeId(4), RING_WIDTH_MAX), 0);
     apply(&mut state, &[Entry::Advance.signed("n1", 1_000), Entry::Left { node: NodeId(4) }.signed("n4", 2_000)]);
     assert!(!state.members.contains_key(&NodeId(4)) && state.removed.contains_key(&NodeId(4)));
@@ -171,7 +171,7 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
     // If only dead members have not reported, the change ends on the operator's declaration.
-    alone.members.get_mut(&NodeId(3)).unwrap().standing = Standing::Dead;
+    alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
 }
@@ -181,15 +181,18 @@ fn requests_during_a_change_are_merged_into_the_next_change() {
     let mut state = four();
     apply(&mut state, &[open(5, 51), accept(5)]);
     begin(&mut state);
-    apply(&mut state, &[open(6, 61), accept(6), wish(Wish::Weight { node: NodeId(1), weight: 200 }), leave(2, false)]);
+    apply(
+        &mut state,
+        &[open(6, 61), accept(6), request(ChangeRequest::Weight { node: NodeId(1), weight: 200 }), leave(2, false)],
+    );
     assert_eq!(state.begin_entry(), None, "one change at a time");
-    let late = Entry::Begin { asked: state.asked, ring: state.ring.clone().unwrap() };
+    let late = Entry::Begin { requested_changes: state.requested_changes, ring: state.ring.clone().unwrap() };
     check_refusal("one change at a time", &state, &late, Why::Order("is running"));
     complete(&mut state);
-    assert!(state.is_unsettled());
+    assert!(state.has_pending_requests());
     begin(&mut state);
     complete(&mut state);
-    assert!(!state.is_unsettled());
+    assert!(!state.has_pending_requests());
     let ring = state.ring.as_ref().unwrap();
     let owned = |node| ring.owned_by(NodeId(node), 3);
     assert_eq!((owned(2), owned(5) > 0, owned(6) > 0), (0, true, true));
@@ -226,7 +229,7 @@ fn a_change_ends_early_if_a_new_owner_is_declared_dead() {
 fn a_leaving_node_without_partitions_is_removed_on_its_own_report() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41), leave(4, false)]);
-    assert_eq!(state.members[&NodeId(4)].standing, Standing::Leaving, "n4 may still keep hints");
+    assert_eq!(state.members[&NodeId(4)].state, MemberState::Leaving, "n4 may still keep hints");
     let mut dead = state.clone();
     apply(&mut dead, &[leave(4, true)]);
     check_removed(&dead);
@@ -234,7 +237,7 @@ fn a_leaving_node_without_partitions_is_removed_on_its_own_report() {
     check_removed(&state);
     assert!(state.begin_entry().is_some_and(|entry| matches!(entry, Entry::Begin { .. })));
     begin(&mut state);
-    assert_eq!((state.change.as_ref(), state.is_unsettled()), (None, false), "nothing had to move");
+    assert_eq!((state.change.as_ref(), state.has_pending_requests()), (None, false), "nothing had to move");
 }
 
 #[test]
@@ -251,10 +254,10 @@ fn invalid_change_requests_are_refused_with_the_reason() {
     let mut four = four();
     apply(&mut four, &[open(5, 51)]);
     let formed = formed();
-    let stale = Entry::Change { wish: Wish::Accept { node: NodeId(5) }, seen: Some(Epoch(1)) };
+    let stale = Entry::Change { request: ChangeRequest::Accept { node: NodeId(5) }, seen: Some(Epoch(1)) };
     let (zone, weight) = (
-        |zone: &str| wish(Wish::Zone { node: NodeId(1), zone: zone.into() }),
-        |weight| wish(Wish::Weight { node: NodeId(1), weight }),
+        |zone: &str| request(ChangeRequest::Zone { node: NodeId(1), zone: zone.into() }),
+        |weight| request(ChangeRequest::Weight { node: NodeId(1), weight }),
     );
     let claims: &[(&str, &State, Entry, Why)] = &[
         ("three copies need three nodes", &formed, leave(3, false), Why::Invalid("n = 3 owners")),
@@ -276,7 +279,10 @@ fn invalid_change_requests_are_refused_with_the_reason() {
     for (claim, state, entry, why) in claims {
         check_refusal(claim, state, entry, *why);
     }
-    assert!(four.apply(&Entry::Change { wish: Wish::Accept { node: NodeId(5) }, seen: Some(four.epoch) }).is_ok());
+    assert!(
+        four.apply(&Entry::Change { request: ChangeRequest::Accept { node: NodeId(5) }, seen: Some(four.epoch) })
+            .is_ok()
+    );
 }
 
 fn hold(change: u64, node: u64) -> Entry {
@@ -288,23 +294,31 @@ fn a_begin_entry_must_match_the_latest_request_and_have_a_valid_ring() {
     let mut state = four();
     apply(&mut state, &[open(5, 51), accept(5)]);
     let early = state.begin_entry().unwrap();
-    apply(&mut state, &[wish(Wish::Weight { node: NodeId(5), weight: 50 })]);
+    apply(&mut state, &[request(ChangeRequest::Weight { node: NodeId(5), weight: 50 })]);
     check_refusal("a ring for an earlier request", &state, &early, Why::Order("the latest one is"));
-    let wrong = Entry::Begin { asked: state.asked, ring: state.ring.clone().unwrap() };
+    let wrong = Entry::Begin { requested_changes: state.requested_changes, ring: state.ring.clone().unwrap() };
     check_refusal("the unchanged ring", &state, &wrong, Why::Invalid("its weight allows"));
     let solve = |width| Ring::solve(4, width, &state.candidates(), None).unwrap();
     let (wide, right) = (solve(4), solve(3));
-    check_refusal("too wide", &state, &Entry::Begin { asked: state.asked, ring: wide }, Why::Invalid("has 4 owners"));
-    assert!(state.apply(&Entry::Begin { asked: state.asked, ring: right }).is_ok(), "any valid ring is accepted");
+    check_refusal(
+        "too wide",
+        &state,
+        &Entry::Begin { requested_changes: state.requested_changes, ring: wide },
+        Why::Invalid("has 4 owners"),
+    );
+    assert!(
+        state.apply(&Entry::Begin { requested_changes: state.requested_changes, ring: right }).is_ok(),
+        "any valid ring is accepted"
+    );
 }
 
 #[test]
 fn an_old_copy_of_a_data_directory_is_refused() {
     let mut state = formed();
-    let opened = |let_in, epoch, since: &[u128]| {
+    let opened = |admitted, epoch, since: &[u128]| {
         let mut entry = open(1, since[since.len() - 1]);
-        if let Entry::Open { openings, .. } = &mut entry {
-            *openings = Openings { let_in: Some(let_in), epoch: Epoch(epoch), since: since.to_vec() };
+        if let Entry::Open { boot_ids, .. } = &mut entry {
+            *boot_ids = BootIds { admitted: Some(admitted), epoch: Epoch(epoch), since: since.to_vec() };
         }
         entry
     };
@@ -319,9 +333,9 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     }
     // Boot 16 reports epoch 30 as drained. A copy from before that report may lack tombstones that others have purged.
     state.epoch = Epoch(40);
-    let mark = Mark { epoch: Epoch(30), clock: Hlc(1) };
+    let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;
-    apply(&mut state, &[opened(12, 0, &[16]), Entry::Drained { node: NodeId(1), incarnation, mark }]);
+    apply(&mut state, &[opened(12, 0, &[16]), Entry::Drained { node: NodeId(1), incarnation, watermark }]);
     is_refused(&state, &opened(16, 31, &[21]));
     apply(&mut state, &[opened(16, 32, &[21, 22]), opened(16, 32, &[21, 22, 23])]);
 }
@@ -339,14 +353,14 @@ fn a_plan_shows_what_moves_and_changes_nothing() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41)]);
     let before = state.clone();
-    let plan = state.plan(&[Wish::Accept { node: NodeId(4) }]).unwrap();
+    let plan = state.plan(&[ChangeRequest::Accept { node: NodeId(4) }]).unwrap();
     assert_eq!(state, before);
     assert_eq!((plan.epoch, plan.copies, plan.partitions, plan.moved, plan.slots), (state.epoch, 3, 12, 12, 48));
     let newcomer = plan.loads.iter().find(|load| load.node == NodeId(4)).unwrap();
     assert_eq!(*newcomer, Load { node: NodeId(4), before: 0, after: 12, gains: 12, loses: 0 });
     assert_eq!(plan.loads.iter().map(|load| load.loses).sum::<u32>(), 12);
     assert_eq!(
-        state.plan(&[Wish::Leave { node: NodeId(9), dead: false }]),
+        state.plan(&[ChangeRequest::Leave { node: NodeId(9), dead: false }]),
         Err(Refusal::NodeUnknown { node: NodeId(9) })
     );
 }
@@ -358,7 +372,7 @@ fn the_history_records_each_change_and_its_author() {
     begin(&mut state);
     complete(&mut state);
     apply(&mut state, &[Entry::Advance.signed("n1", 3_000), Entry::Advance.signed("n1", 4_000)]);
-    let told: Vec<_> = state.history.iter().map(|e| (e.who.as_str(), e.what.as_str(), e.times)).collect();
+    let events: Vec<_> = state.history.iter().map(|e| (e.who.as_str(), e.what.as_str(), e.times)).collect();
     let tail = [
         ("n4", "n4 joined the cluster", 1),
         ("ada", "n4 was accepted, and gets its share of the data", 1),
@@ -366,10 +380,10 @@ fn the_history_records_each_change_and_its_author() {
         ("", "change 1 ended", 1),
         ("n1", "periodic change of the epoch", 2),
     ];
-    assert!(told.ends_with(&tail), "{told:?}");
+    assert!(events.ends_with(&tail), "{events:?}");
     for i in 0..2 * HISTORY_MAX as u64 {
         let (node, weight) = (NodeId(1), 1 + i as u32 % 7);
-        apply(&mut state, &[wish(Wish::Weight { node, weight })]);
+        apply(&mut state, &[request(ChangeRequest::Weight { node, weight })]);
     }
     assert_eq!(state.history.len(), HISTORY_MAX);
     let twice = accept(4).signed("a", 1);

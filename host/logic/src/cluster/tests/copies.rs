@@ -47,13 +47,13 @@ fn lowering_n_needs_no_fetch_if_old_and_new_quorums_overlap() {
     assert_eq!((change.moving, change.closing), (0, Some(state.epoch)));
     assert_eq!(state.epoch.0, before.0 + 4, "two epochs to begin, and two to close");
     let (all, two) = (state.owners(p, 3), state.owners(p, 2));
-    let tables = state.tables(p, ID);
-    assert_eq!((tables.old, tables.next, tables.read), (all, Some(two), two));
-    assert_eq!((tables.r, tables.w, state.copies_max(ID)), (2, [2, 1], 3));
+    let owners = state.owners_of(p, ID);
+    assert_eq!((owners.old, owners.next, owners.read), (all, Some(two), two));
+    assert_eq!((owners.r, owners.w, state.copies_max(ID)), (2, [2, 1], 3));
     assert!(state.is_moving(p), "the GC watermark waits for the change");
     complete(&mut state);
-    let tables = state.tables(p, ID);
-    assert_eq!((tables.read, tables.next, has(&state)), (state.owners(p, 2), None, (2, 2, 1)));
+    let owners = state.owners_of(p, ID);
+    assert_eq!((owners.read, owners.next, has(&state)), (state.owners(p, 2), None, (2, 2, 1)));
     assert_eq!(state.leftovers(p).count(), 3, "all old owners are leftovers");
     assert!(state.wanted.is_empty() && state.due().is_none());
 }
@@ -68,11 +68,11 @@ fn an_added_owner_fetches_a_partition_before_it_serves_reads() {
     let third = state.owners(p, 3)[2];
     assert_eq!((change.moving, &change.waits[&p]), (16, &vec![third]));
     assert!(state.gains(third, p, ID) && !state.gains(state.owners(p, 1)[0], p, ID));
-    let tables = state.tables(p, ID);
-    assert_eq!((tables.read, tables.r, tables.w), (state.owners(p, 2), 2, [2, 2]));
+    let owners = state.owners_of(p, ID);
+    assert_eq!((owners.read, owners.r, owners.w), (state.owners(p, 2), 2, [2, 2]));
     assert!(state.holds(third, p, state.copies_max(ID)), "the new owner gets writes");
     apply(&mut state, &[Entry::Hold { change: change.id, node: third, partitions: vec![p] }]);
-    assert_eq!(state.tables(p, ID).read, state.owners(p, 3));
+    assert_eq!(state.owners_of(p, ID).read, state.owners(p, 3));
     complete(&mut state);
     assert_eq!(has(&state), (3, 2, 2));
 }
@@ -126,11 +126,11 @@ fn a_request_during_a_change_waits_for_the_next_change() {
     complete(&mut state);
     begin_copies(&mut state);
     apply(&mut state, &[alter(1, 1, 1)]);
-    assert_eq!(state.copies(ID), Some((Copies::usual(2), Copies::usual(3))), "the running change continues");
+    assert_eq!(state.copies(ID), Some((Copies::majority(2), Copies::majority(3))), "the running change continues");
     let refused = Entry::BeginCopies { changes: state.changes };
     check_refusal("one change at a time", &state, &refused, Why::Order("queued behind it"));
     complete(&mut state);
-    assert_eq!((has(&state), state.copies_wanted(ID)), ((3, 2, 2), Some(Copies::usual(1))));
+    assert_eq!((has(&state), state.copies_wanted(ID)), ((3, 2, 2), Some(Copies::majority(1))));
     apply(&mut state, &[alter(3, 2, 2)]);
     assert_eq!((has(&state), state.due()), ((3, 2, 2), None), "the queued request is cancelled");
     let late = Entry::BeginCopies { changes: state.changes };
@@ -143,7 +143,7 @@ fn new_quorums_requested_during_a_change_of_n_get_their_own_change() {
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 3)]);
-    assert_eq!(state.copies(ID).map(|(_, next)| next), Some(Copies::usual(3)));
+    assert_eq!(state.copies(ID).map(|(_, next)| next), Some(Copies::majority(3)));
     complete(&mut state);
     assert_eq!(has(&state), (3, 2, 2));
     begin_copies(&mut state);
@@ -163,8 +163,8 @@ fn a_lower_w_waits_until_no_owner_serves_reads_with_the_old_r() {
     assert_eq!(has(&state), (3, 1, 3));
     begin_copies(&mut state);
     let change = state.change.as_ref().unwrap().id;
-    let tables = state.tables(PartitionId(0), ID);
-    assert_eq!((tables.r, tables.w), (2, [3, 2]), "writes need the old and the new W");
+    let owners = state.owners_of(PartitionId(0), ID);
+    assert_eq!((owners.r, owners.w), (2, [3, 2]), "writes need the old and the new W");
     for node in [1, 2].map(NodeId) {
         apply(&mut state, &[Entry::Seen { change, node }]);
         assert!(state.change.is_some(), "n3 could still answer a read with R = 1");
@@ -183,14 +183,14 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     let change = state.change.as_ref().unwrap().id;
     let partitions = state.change.as_ref().unwrap().waits.keys().copied().collect::<Vec<_>>();
     apply(&mut state, &[Entry::Hold { change, node: NodeId(1), partitions }]);
-    assert_eq!(state.tables(PartitionId(0), ID).w, [2, 3], "writes fail while one owner of three is down");
+    assert_eq!(state.owners_of(PartitionId(0), ID).w, [2, 3], "writes fail while one owner of three is down");
     apply(&mut state, &[alter(3, 2, 2)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 2, 2), true, None));
     // The change continues for the other keyspace.
     apply(&mut state, &[alter(3, 2, 3), other(3, 3, 3)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 2, 2)]);
-    assert_eq!((state.copies(ID).map(|(_, next)| next), state.change.is_some()), (Some(Copies::usual(3)), true));
+    assert_eq!((state.copies(ID).map(|(_, next)| next), state.change.is_some()), (Some(Copies::majority(3)), true));
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
@@ -243,7 +243,7 @@ fn several_keyspaces_change_at_once_and_others_stay() {
     apply(&mut state, &[alter(3, 2, 2), Entry::AlterKeyspace { keyspace: a }]);
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().copies.len(), 2);
-    assert_eq!(state.tables(PartitionId(0), b_id).next, None, "keyspace b does not change");
+    assert_eq!(state.owners_of(PartitionId(0), b_id).next, None, "keyspace b does not change");
     complete(&mut state);
     let has = |name| state.keyspace(name).unwrap().1.n;
     assert_eq!((has("default"), has("a"), has("b")), (3, 3, 2));
@@ -303,25 +303,25 @@ fn the_history_records_a_change_of_n() {
     apply(&mut state, &[alter(3, 2, 2).signed("ada", 1)]);
     begin_copies(&mut state);
     complete(&mut state);
-    let told: Vec<_> = state.history.iter().map(|event| event.what.as_str()).collect();
+    let events: Vec<_> = state.history.iter().map(|event| event.what.as_str()).collect();
     let tail = [
         "keyspace \"default\" was altered",
         "change 2 began: 16 partitions move; keyspace \"default\" goes from n = 2 to 3",
         "change 2 ended",
     ];
-    assert!(told.ends_with(&tail), "{told:?}");
+    assert!(events.ends_with(&tail), "{events:?}");
 }
 
 proptest! {
     /// For any timing of requests: once no change is due, the keyspace has the N that was requested last.
     #[test]
-    fn the_last_requested_n_always_takes_effect(wishes in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
+    fn the_last_requested_n_always_takes_effect(requests in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
         let mut state = formed();
         apply(&mut state, &[open(4, 41), accept(4)]);
         let mut last = 3;
-        for (n, step) in wishes {
+        for (n, step) in requests {
             last = n;
-            let Copies { n, r, w } = Copies::usual(n);
+            let Copies { n, r, w } = Copies::majority(n);
             apply(&mut state, &[alter(n, r, w)]);
             match step {
                 0 => {}

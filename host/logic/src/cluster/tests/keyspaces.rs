@@ -63,8 +63,8 @@ fn a_name_is_held_until_each_member_has_applied_its_drop_or_is_dead() {
     assert_eq!(state.unreported_drop(NodeId(2)), Some(state.epoch));
 
     state.apply(&open(4, 41)).unwrap();
-    let replace = Wish::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
-    state.apply(&Entry::Change { wish: replace, seen: None }).unwrap();
+    let replace = ChangeRequest::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
+    state.apply(&Entry::Change { request: replace, seen: None }).unwrap();
     assert_eq!((held_for(&state, "a"), held_for(&state, "b")), (vec![], vec![2]));
 }
 

@@ -6,7 +6,7 @@ fn all_support(level: u32) -> impl Fn(NodeId, u128) -> Option<u32> {
 }
 
 fn level(state: &State, level: u32) -> Entry {
-    let members = state.members.iter().map(|(node, member)| (*node, member.opening)).collect();
+    let members = state.members.iter().map(|(node, member)| (*node, member.boot_id)).collect();
     Entry::Level { level, members }
 }
 
@@ -22,7 +22,7 @@ fn the_level_waits_for_every_living_member() {
     state.apply(&open(4, 41)).unwrap();
     check_refusal("n4 was not asked", &state, &entry, Why::Order("n4"));
     assert_eq!(state.level_entry(|node, _| (node != NodeId(4)).then_some(1)), None, "a joining member counts");
-    state.apply(&Entry::Change { wish: Wish::Leave { node: NodeId(4), dead: true }, seen: None }).unwrap();
+    state.apply(&Entry::Change { request: ChangeRequest::Leave { node: NodeId(4), dead: true }, seen: None }).unwrap();
     let entry = state.level_entry(|node, _| (node != NodeId(4)).then_some(1)).unwrap();
     let epoch = state.epoch;
     state.apply(&entry).unwrap();
@@ -55,26 +55,26 @@ proptest! {
         let mut releases: BTreeMap<(NodeId, u128), u32> = BTreeMap::new();
         let mut proposed = Vec::new();
         for (number, (node, release, what)) in steps.into_iter().enumerate() {
-            let opening = 1000 + number as u128;
+            let boot_id = 1000 + number as u128;
             match what {
                 // A leader refuses processes whose release is older than the level.
                 0 if release >= state.level => {
-                    releases.insert((NodeId(node), opening), release);
-                    let _ = state.apply(&open(node, opening));
+                    releases.insert((NodeId(node), boot_id), release);
+                    let _ = state.apply(&open(node, boot_id));
                 }
-                1 => proposed.extend(state.level_entry(|node, opening| releases.get(&(node, opening)).copied())),
+                1 => proposed.extend(state.level_entry(|node, boot_id| releases.get(&(node, boot_id)).copied())),
                 2 => proposed.pop().into_iter().for_each(|entry| drop(state.apply(&entry))),
                 _ => {
-                    let wish = Wish::Leave { node: NodeId(node), dead: true };
-                    let _ = state.apply(&Entry::Change { wish, seen: None });
+                    let request = ChangeRequest::Leave { node: NodeId(node), dead: true };
+                    let _ = state.apply(&Entry::Change { request, seen: None });
                 }
             }
             let behind: BTreeSet<NodeId> = state
                 .members
                 .iter()
                 .filter(|(node, member)| {
-                    let release = releases.get(&(**node, member.opening)).copied().unwrap_or(0);
-                    member.standing != Standing::Dead && release < state.level
+                    let release = releases.get(&(**node, member.boot_id)).copied().unwrap_or(0);
+                    member.state != MemberState::Dead && release < state.level
                 })
                 .map(|(node, _)| *node)
                 .collect();

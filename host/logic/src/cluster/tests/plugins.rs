@@ -3,12 +3,12 @@
 use super::*;
 use crate::port::{Policy, Role};
 
-fn code(n: u8) -> ResolverHash {
+fn hash_of(n: u8) -> ResolverHash {
     ResolverHash([n; 32])
 }
 
 fn install(plugin: u8, node: u64, version: &str) -> Entry {
-    let (plugin, node) = (code(plugin), NodeId(node));
+    let (plugin, node) = (hash_of(plugin), NodeId(node));
     let role = Role::Resolver;
     Entry::InstallPlugin { plugin, node, name: "biggest".into(), version: version.into(), bytes: 20_000, role }
 }
@@ -23,36 +23,36 @@ fn install_as(role: Role, plugin: u8, node: u64, version: &str) -> Entry {
 }
 
 fn hold(plugin: u8, node: u64) -> Entry {
-    Entry::HoldPlugin { plugin: code(plugin), node: NodeId(node) }
+    Entry::HoldPlugin { plugin: hash_of(plugin), node: NodeId(node) }
 }
 
 fn remove(plugin: u8) -> Entry {
-    Entry::RemovePlugin { plugin: code(plugin) }
+    Entry::RemovePlugin { plugin: hash_of(plugin) }
 }
 
 fn quarantine(plugin: u8, node: u64) -> Entry {
-    Entry::QuarantinePlugin { plugin: code(plugin), node: NodeId(node), reason: "it trapped".into() }
+    Entry::QuarantinePlugin { plugin: hash_of(plugin), node: NodeId(node), reason: "it trapped".into() }
 }
 
 fn pause(plugin: u8, node: u64) -> Entry {
-    Entry::PausePlugin { plugin: code(plugin), node: NodeId(node), reason: "it trapped".into() }
+    Entry::PausePlugin { plugin: hash_of(plugin), node: NodeId(node), reason: "it trapped".into() }
 }
 
 fn release(plugin: u8) -> Entry {
-    Entry::ReleasePlugin { plugin: code(plugin) }
+    Entry::ReleasePlugin { plugin: hash_of(plugin) }
 }
 
 fn shadow(plugin: u8, keyspace: &str, on: bool) -> Entry {
-    Entry::ShadowPlugin { plugin: code(plugin), keyspace: keyspace.into(), on }
+    Entry::ShadowPlugin { plugin: hash_of(plugin), keyspace: keyspace.into(), on }
 }
 
-fn settled_by(plugin: u8, version: &str) -> Keyspace {
+fn resolved_by(plugin: u8, version: &str) -> Keyspace {
     let resolver = format!("biggest@{version}");
-    Keyspace { resolver, resolver_hash: code(plugin), ..super::keyspace("default", 3, 2, 2) }
+    Keyspace { resolver, resolver_hash: hash_of(plugin), ..super::keyspace("default", 3, 2, 2) }
 }
 
 fn alter_to(plugin: u8, version: &str) -> Entry {
-    Entry::AlterKeyspace { keyspace: settled_by(plugin, version) }
+    Entry::AlterKeyspace { keyspace: resolved_by(plugin, version) }
 }
 
 fn apply(state: &mut State, entries: &[Entry]) {
@@ -92,7 +92,7 @@ pub(super) fn entries() -> impl Strategy<Value = Entry> {
             7 => shadow(plugin, DEFAULT_KEYSPACE, true),
             8 => shadow(plugin, DEFAULT_KEYSPACE, node > 2),
             9 => pause(plugin, node),
-            10 => Entry::ResumePlugin { plugin: code(plugin), since: Epoch(node) },
+            10 => Entry::ResumePlugin { plugin: hash_of(plugin), since: Epoch(node) },
             _ => alter_to(plugin, version),
         }
     })
@@ -117,7 +117,7 @@ pub(super) fn check_invariants(state: &State) {
     for keyspace in state.keyspaces.values() {
         let plugin = state.plugins.get(&keyspace.resolver_hash);
         assert_eq!(keyspace.quarantined, plugin.is_some_and(|plugin| plugin.quarantine.is_some()));
-        assert_eq!(keyspace.policy().resolver == ResolverHash::NOBODY, keyspace.quarantined);
+        assert_eq!(keyspace.policy().resolver == ResolverHash::NONE, keyspace.quarantined);
         match plugin {
             Some(plugin) => assert!(plugin.armed.is_some() && keyspace.resolver == plugin.full_name()),
             None => assert!(!keyspace.resolver.contains('@'), "a keyspace uses a plugin that is not installed"),
@@ -132,16 +132,16 @@ fn the_first_quarantine_ends_by_itself_and_the_next_one_does_not() {
     apply(&mut state, &[pause(1, 2), pause(1, 3)]);
     let first = ends(&state).expect("the quarantine is temporary");
     apply(&mut state, std::slice::from_ref(&first));
-    assert!(state.plugins[&code(1)].quarantine.is_none());
+    assert!(state.plugins[&hash_of(1)].quarantine.is_none());
     assert!(matches!(refused(&state, &first), Refusal::Order(_)), "another node was faster");
     apply(&mut state, &[pause(1, 2)]);
-    assert_eq!((ends(&state), state.ends_by_itself(code(1))), (None, false));
+    assert_eq!((ends(&state), state.ends_by_itself(hash_of(1))), (None, false));
     // After an operator has released the plugin, its next quarantine is temporary again.
     apply(&mut state, &[release(1), pause(1, 2)]);
-    assert!(state.ends_by_itself(code(1)));
+    assert!(state.ends_by_itself(hash_of(1)));
     // An operator's quarantine is permanent, even if it replaces a temporary one.
     apply(&mut state, &[quarantine(1, 3)]);
-    assert_eq!((ends(&state), state.plugins[&code(1)].quarantine.as_ref().unwrap().node), (None, NodeId(3)));
+    assert_eq!((ends(&state), state.plugins[&hash_of(1)].quarantine.as_ref().unwrap().node), (None, NodeId(3)));
     apply(&mut state, &[release(1), quarantine(1, 1)]);
     assert_eq!(ends(&state), None);
 }
@@ -156,7 +156,7 @@ fn a_plugin_is_armed_at_the_epoch_in_which_the_last_member_holds_it() {
     }
     let first = epochs[0];
     assert_eq!(epochs, [first, first + 1, first + 1, first + 1, first + 1], "only the install begins an epoch");
-    let plugin = &state.plugins[&code(1)];
+    let plugin = &state.plugins[&hash_of(1)];
     assert_eq!((plugin.armed, state.plugin_waits(plugin)), (None, vec![NodeId(3)]));
     match refused(&state, &alter_to(1, "1.0.0")) {
         Refusal::PluginNotArmed { plugin, waits } => {
@@ -165,12 +165,12 @@ fn a_plugin_is_armed_at_the_epoch_in_which_the_last_member_holds_it() {
         other => panic!("{other:?}"),
     }
     apply(&mut state, &[hold(1, 3)]);
-    assert_eq!(state.plugins[&code(1)].armed, Some(Epoch(first + 2)));
+    assert_eq!(state.plugins[&hash_of(1)].armed, Some(Epoch(first + 2)));
     let (hash, plugin) = state.plugin("biggest@1.0.0").unwrap();
-    assert_eq!((hash, plugin.full_name()), (code(1), "biggest@1.0.0".to_string()));
-    assert_eq!(state.plugin("biggest").map(|(hash, _)| hash), Some(code(1)), "the name alone is unambiguous");
-    let told: Vec<&str> = state.history.iter().map(|event| event.what.as_str()).collect();
-    assert!(told.ends_with(&[
+    assert_eq!((hash, plugin.full_name()), (hash_of(1), "biggest@1.0.0".to_string()));
+    assert_eq!(state.plugin("biggest").map(|(hash, _)| hash), Some(hash_of(1)), "the name alone is unambiguous");
+    let events: Vec<&str> = state.history.iter().map(|event| event.what.as_str()).collect();
+    assert!(events.ends_with(&[
         "plugin biggest@1.0.0 was installed through n2",
         "plugin biggest@1.0.0 is armed: all members have it"
     ]));
@@ -186,7 +186,7 @@ fn an_upgrade_and_a_rollback_are_one_entry_each_at_an_epoch_of_their_own() {
         seen.push((state.epoch.0, policy(&state).resolver));
     }
     let first = seen[0].0;
-    assert_eq!(seen, [(first, code(1)), (first + 1, code(2)), (first + 2, code(1))]);
+    assert_eq!(seen, [(first, hash_of(1)), (first + 1, hash_of(2)), (first + 2, hash_of(1))]);
     assert_eq!(state.plugin("biggest"), None, "the name alone is ambiguous");
 }
 
@@ -194,7 +194,7 @@ fn an_upgrade_and_a_rollback_are_one_entry_each_at_an_epoch_of_their_own() {
 fn a_name_and_a_version_identify_exactly_one_plugin() {
     let state = armed();
     match refused(&state, &install(2, 1, "1.0.0")) {
-        Refusal::PluginExists { plugin, hash } => assert_eq!((&plugin[..], hash), ("biggest@1.0.0", code(1))),
+        Refusal::PluginExists { plugin, hash } => assert_eq!((&plugin[..], hash), ("biggest@1.0.0", hash_of(1))),
         other => panic!("{other:?}"),
     }
     assert!(matches!(refused(&state, &install(1, 1, "1.0.1")), Refusal::Invalid(_)), "one hash has one version");
@@ -207,31 +207,31 @@ fn a_name_and_a_version_identify_exactly_one_plugin() {
     assert!(matches!(refused(&state, &install(7, 1, "2")), Refusal::Invalid(_)), "the plugin is built in");
     assert!(matches!(refused(&state, &hold(3, 1)), Refusal::PluginUnknown(_)));
     assert!(matches!(refused(&state, &hold(1, 9)), Refusal::NodeUnknown { .. }));
-    let causal = Keyspace { name: "carts".into(), causal: true, ..settled_by(1, "1.0.0") };
+    let causal = Keyspace { name: "carts".into(), causal: true, ..resolved_by(1, "1.0.0") };
     assert!(matches!(refused(&state, &Entry::CreateKeyspace { keyspace: causal }), Refusal::Invalid(_)));
 }
 
 #[test]
 fn a_keyspace_can_use_only_a_plugin_with_the_matching_role() {
     let mut state = armed();
-    apply(&mut state, &[install_as(Role::Merger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
+    apply(&mut state, &[install_as(Role::ReadMerger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
     apply(&mut state, &[install_as(Role::DataType, 3, 1, "3.0.0"), hold(3, 2), hold(3, 3)]);
-    apply(&mut state, &[install_as(Role::Settler, 4, 1, "4.0.0"), hold(4, 2), hold(4, 3)]);
-    let roles = [Role::Resolver, Role::Merger, Role::DataType, Role::Settler];
+    apply(&mut state, &[install_as(Role::WriteMerger, 4, 1, "4.0.0"), hold(4, 2), hold(4, 3)]);
+    let roles = [Role::Resolver, Role::ReadMerger, Role::DataType, Role::WriteMerger];
     for ((plugin, version), is) in [(1, "1.0.0"), (2, "2.0.0"), (3, "3.0.0"), (4, "4.0.0")].into_iter().zip(roles) {
         for role in roles {
-            let causal = !role.settles();
+            let causal = !role.resolves_on_write();
             let name = format!("{role:?}-{plugin}").to_lowercase();
-            let made = Keyspace { name, causal, role, ttl_ms: 0, ..settled_by(plugin, version) };
+            let made = Keyspace { name, causal, role, ttl_ms: 0, ..resolved_by(plugin, version) };
             let create = Entry::CreateKeyspace { keyspace: made };
             if role == is {
                 apply(&mut state, &[create]);
             } else {
-                assert!(matches!(refused(&state, &create), Refusal::Invalid(said) if said.contains(is.name())));
+                assert!(matches!(refused(&state, &create), Refusal::Invalid(reason) if reason.contains(is.name())));
             }
         }
     }
-    let plain = Keyspace { name: "plain".into(), role: Role::Merger, ..settled_by(2, "2.0.0") };
+    let plain = Keyspace { name: "plain".into(), role: Role::ReadMerger, ..resolved_by(2, "2.0.0") };
     assert!(matches!(refused(&state, &Entry::CreateKeyspace { keyspace: plain }), Refusal::Invalid(_)), "not causal");
     let same = install_as(Role::Resolver, 2, 1, "2.0.0");
     assert!(matches!(refused(&state, &same), Refusal::Invalid(_)), "one plugin has one role");
@@ -240,9 +240,9 @@ fn a_keyspace_can_use_only_a_plugin_with_the_matching_role() {
 #[test]
 fn a_causal_keyspace_can_switch_between_keeping_and_merging_siblings() {
     let mut state = armed();
-    apply(&mut state, &[install_as(Role::Merger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
+    apply(&mut state, &[install_as(Role::ReadMerger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
     let keeps = Keyspace { name: "carts".into(), causal: true, ..super::keyspace("carts", 3, 2, 2) };
-    let merges = Keyspace { role: Role::Merger, name: "carts".into(), causal: true, ..settled_by(2, "2.0.0") };
+    let merges = Keyspace { role: Role::ReadMerger, name: "carts".into(), causal: true, ..resolved_by(2, "2.0.0") };
     apply(&mut state, &[Entry::CreateKeyspace { keyspace: keeps.clone() }]);
     for keyspace in [&merges, &keeps, &merges] {
         apply(&mut state, &[Entry::AlterKeyspace { keyspace: keyspace.clone() }]);
@@ -255,19 +255,19 @@ fn a_causal_keyspace_can_switch_between_keeping_and_merging_siblings() {
 #[test]
 fn a_write_merger_needs_a_keyspace_that_is_not_causal_and_has_no_ttl() {
     let mut state = armed();
-    apply(&mut state, &[install_as(Role::Settler, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
-    let settled = |ttl_ms| Keyspace { role: Role::Settler, ttl_ms, ..settled_by(2, "2.0.0") };
+    apply(&mut state, &[install_as(Role::WriteMerger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
+    let merging = |ttl_ms| Keyspace { role: Role::WriteMerger, ttl_ms, ..resolved_by(2, "2.0.0") };
     let alter = |keyspace| Entry::AlterKeyspace { keyspace };
-    assert!(matches!(refused(&state, &alter(settled(5))), Refusal::Invalid(said) if said.contains("a lifetime")));
-    let causal = Keyspace { name: "carts".into(), causal: true, ..settled(0) };
+    assert!(matches!(refused(&state, &alter(merging(5))), Refusal::Invalid(reason) if reason.contains("a lifetime")));
+    let causal = Keyspace { name: "carts".into(), causal: true, ..merging(0) };
     let create = Entry::CreateKeyspace { keyspace: causal };
-    assert!(matches!(refused(&state, &create), Refusal::Invalid(said) if said.contains("causal")));
-    apply(&mut state, &[alter(settled(0))]);
-    assert_eq!((policy(&state).resolver, policy(&state).role), (code(2), Role::Settler));
+    assert!(matches!(refused(&state, &create), Refusal::Invalid(reason) if reason.contains("causal")));
+    apply(&mut state, &[alter(merging(0))]);
+    assert_eq!((policy(&state).resolver, policy(&state).role), (hash_of(2), Role::WriteMerger));
     assert!(
-        matches!(refused(&state, &shadow(1, "default", true)), Refusal::Invalid(said) if said.contains("by metadata"))
+        matches!(refused(&state, &shadow(1, "default", true)), Refusal::Invalid(reason) if reason.contains("by metadata"))
     );
-    apply(&mut state, &[install_as(Role::Settler, 3, 1, "3.0.0"), hold(3, 2), hold(3, 3)]);
+    apply(&mut state, &[install_as(Role::WriteMerger, 3, 1, "3.0.0"), hold(3, 2), hold(3, 3)]);
     apply(&mut state, &[shadow(3, "default", true), alter_to(1, "1.0.0")]);
     assert!(shadowing(&state).is_none() && policy(&state).role == Role::Resolver);
 }
@@ -293,22 +293,23 @@ fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     apply(&mut state, &[alter_to(1, "1.0.0")]);
     let epoch = state.epoch;
     apply(&mut state, &[quarantine(1, 3), quarantine(1, 2)]);
-    let quarantined = state.plugins[&code(1)].quarantine.clone().unwrap();
+    let quarantined = state.plugins[&hash_of(1)].quarantine.clone().unwrap();
     assert_eq!((quarantined.node, quarantined.since, state.epoch), (NodeId(3), Epoch(epoch.0 + 1), Epoch(epoch.0 + 1)));
-    assert_eq!(policy(&state).resolver, ResolverHash::NOBODY);
+    assert_eq!(policy(&state).resolver, ResolverHash::NONE);
 
     // Other settings of the keyspace can still be altered, and that does not end the quarantine.
-    let altered = Keyspace { r: 1, w: 3, ..settled_by(1, "1.0.0") };
+    let altered = Keyspace { r: 1, w: 3, ..resolved_by(1, "1.0.0") };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: altered.clone() }]);
-    assert_eq!(policy(&state).resolver, ResolverHash::NOBODY);
+    assert_eq!(policy(&state).resolver, ResolverHash::NONE);
     let other = Keyspace { name: "other".into(), ..altered };
     assert!(matches!(refused(&state, &Entry::CreateKeyspace { keyspace: other }), Refusal::PluginQuarantined { .. }));
 
     apply(&mut state, &[release(1), release(1)]);
-    assert_eq!(policy(&state).resolver, code(1));
+    assert_eq!(policy(&state).resolver, hash_of(1));
     apply(&mut state, &[quarantine(1, 1), alter("default", 3, 2, 2)]);
-    assert_eq!(policy(&state).resolver, code(7));
-    let long = Entry::QuarantinePlugin { plugin: code(1), node: NodeId(1), reason: "x".repeat(REASON_BYTES_MAX + 1) };
+    assert_eq!(policy(&state).resolver, hash_of(7));
+    let long =
+        Entry::QuarantinePlugin { plugin: hash_of(1), node: NodeId(1), reason: "x".repeat(REASON_BYTES_MAX + 1) };
     assert!(matches!(refused(&state, &long), Refusal::Invalid(_)));
 }
 
@@ -323,9 +324,9 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
     let epoch = state.epoch;
     apply(&mut state, &[shadow(1, "default", true), shadow(1, "default", true)]);
     assert_eq!(state.epoch, Epoch(epoch.0 + 1), "a repeated entry changes nothing");
-    assert_eq!(shadowing(&state), Some(Shadow { active: code(7), candidate: code(1), runs: true }));
-    assert_eq!((policy(&state).resolver, state.plugin_shadows(code(1))), (code(7), vec!["default".to_string()]));
-    assert!(state.plugin_keyspaces(code(1)).is_empty(), "a shadow is the resolver of no keyspace");
+    assert_eq!(shadowing(&state), Some(Shadow { active: hash_of(7), candidate: hash_of(1), runs: true }));
+    assert_eq!((policy(&state).resolver, state.plugin_shadows(hash_of(1))), (hash_of(7), vec!["default".to_string()]));
+    assert!(state.plugin_keyspaces(hash_of(1)).is_empty(), "a shadow is the resolver of no keyspace");
     assert_eq!(state.history.back().unwrap().what, "plugin biggest@1.0.0 shadows keyspace \"default\"");
 
     let ends = [shadow(1, "default", false), alter_to(1, "1.0.0"), remove(1)];
@@ -338,7 +339,7 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
     apply(&mut state, &[alter("default", 3, 1, 3), install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3)]);
     assert!(shadowing(&state).is_some());
     apply(&mut state, &[shadow(2, "default", true)]);
-    assert_eq!(shadowing(&state).unwrap().candidate, code(2));
+    assert_eq!(shadowing(&state).unwrap().candidate, hash_of(2));
     // Ending a trial that is not running is refused.
     assert!(matches!(refused(&state, &shadow(1, "default", false)), Refusal::Invalid(_)));
 }
@@ -348,7 +349,7 @@ fn a_quarantine_suspends_a_shadow_and_prevents_a_new_one() {
     let mut state = armed();
     apply(&mut state, &[shadow(1, "default", true), quarantine(1, 2)]);
     assert!(!shadowing(&state).unwrap().runs);
-    assert_eq!(policy(&state).resolver, code(7), "the keyspace keeps its resolver");
+    assert_eq!(policy(&state).resolver, hash_of(7), "the keyspace keeps its resolver");
     apply(&mut state, &[release(1)]);
     assert!(shadowing(&state).unwrap().runs);
     // The candidate is also suspended while the keyspace's resolver is in quarantine.
@@ -363,16 +364,16 @@ fn a_quarantine_suspends_a_shadow_and_prevents_a_new_one() {
 fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
     let mut state = armed();
     apply(&mut state, &[install(2, 1, "1.1.0")]);
-    for (role, plugin) in [(Role::Merger, 3), (Role::Merger, 4), (Role::DataType, 5)] {
+    for (role, plugin) in [(Role::ReadMerger, 3), (Role::ReadMerger, 4), (Role::DataType, 5)] {
         let version = format!("{plugin}");
         apply(&mut state, &[install_as(role, plugin, 1, &version), hold(plugin, 2), hold(plugin, 3)]);
     }
     let made = |name: &str, role, plugin: u8| {
-        let keyspace = Keyspace { role, causal: true, name: name.into(), ..settled_by(plugin, &format!("{plugin}")) };
+        let keyspace = Keyspace { role, causal: true, name: name.into(), ..resolved_by(plugin, &format!("{plugin}")) };
         Entry::CreateKeyspace { keyspace }
     };
     let keeps = Keyspace { causal: true, ..super::keyspace("siblings", 3, 2, 2) };
-    apply(&mut state, &[made("carts", Role::Merger, 3), made("counts", Role::DataType, 5)]);
+    apply(&mut state, &[made("carts", Role::ReadMerger, 3), made("counts", Role::DataType, 5)]);
     apply(&mut state, &[Entry::CreateKeyspace { keyspace: keeps }]);
     let invalid = [
         (1, "carts", "keep all siblings"),
@@ -385,7 +386,7 @@ fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
     ];
     for (plugin, keyspace, why) in invalid {
         match refused(&state, &shadow(plugin, keyspace, true)) {
-            Refusal::Invalid(said) => assert!(said.contains(why), "{said}"),
+            Refusal::Invalid(reason) => assert!(reason.contains(why), "{reason}"),
             other => panic!("{other:?}"),
         }
     }
@@ -402,14 +403,14 @@ fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
 fn arming_ignores_dead_members_and_a_later_join_does_not_disarm() {
     let mut state = formed();
     apply(&mut state, &[install(1, 1, "1.0.0"), hold(1, 2)]);
-    let replace = Wish::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
-    let dead = Entry::Change { wish: replace, seen: None };
+    let replace = ChangeRequest::Replace { gone: NodeId(3), by: NodeId(4), dead: true };
+    let dead = Entry::Change { request: replace, seen: None };
     apply(&mut state, &[open(4, 41)]);
-    assert_eq!(state.plugin_waits(&state.plugins[&code(1)]), [NodeId(3), NodeId(4)]);
+    assert_eq!(state.plugin_waits(&state.plugins[&hash_of(1)]), [NodeId(3), NodeId(4)]);
     apply(&mut state, &[hold(1, 4), dead]);
-    assert!(state.plugins[&code(1)].armed.is_some());
+    assert!(state.plugins[&hash_of(1)].armed.is_some());
     apply(&mut state, &[open(5, 51)]);
-    let plugin = &state.plugins[&code(1)];
+    let plugin = &state.plugins[&hash_of(1)];
     assert!(plugin.armed.is_some() && state.plugin_waits(plugin) == [NodeId(5)]);
 }
 
@@ -417,9 +418,9 @@ fn arming_ignores_dead_members_and_a_later_join_does_not_disarm() {
 fn a_plugin_quarantined_before_arming_is_armed_when_it_is_released() {
     let mut state = formed();
     apply(&mut state, &[install(1, 1, "1.0.0"), quarantine(1, 2), hold(1, 2), hold(1, 3)]);
-    assert_eq!(state.plugins[&code(1)].armed, None);
+    assert_eq!(state.plugins[&hash_of(1)].armed, None);
     apply(&mut state, &[release(1)]);
-    assert!(state.plugins[&code(1)].armed.is_some());
+    assert!(state.plugins[&hash_of(1)].armed.is_some());
 }
 
 #[test]

@@ -14,8 +14,8 @@ fn in_zones(zones: &[&str]) -> State {
     state
 }
 
-fn stands(state: &mut State, node: u64, standing: Standing) {
-    state.members.get_mut(&NodeId(node)).unwrap().standing = standing;
+fn set_state(state: &mut State, node: u64, member_state: MemberState) {
+    state.members.get_mut(&NodeId(node)).unwrap().state = member_state;
 }
 
 /// The next voters if every node answers, and the nodes in `follows` have caught up with the log.
@@ -57,14 +57,14 @@ fn the_bootstrap_node_votes_alone_until_all_expected_members_have_joined() {
 #[test]
 fn members_that_leave_or_are_dead_lose_their_vote() {
     let mut state = in_zones(&[""; 4]);
-    stands(&mut state, 4, Standing::Joining);
+    set_state(&mut state, 4, MemberState::Joining);
     assert_eq!(state.next_voters(&set(&[1, 2, 3]), |_| true, |_| true), None, "n4 was not accepted");
-    stands(&mut state, 4, Standing::Up);
-    stands(&mut state, 2, Standing::Leaving);
+    set_state(&mut state, 4, MemberState::Up);
+    set_state(&mut state, 2, MemberState::Leaving);
     assert_eq!(state.next_voters(&set(&[1, 2, 3]), |_| true, |_| true), Some(set(&[1, 3, 4])));
     let alone = state.next_voters(&set(&[1, 2, 3]), |_| false, |_| true);
     assert_eq!(alone, Some(set(&[1, 3])), "also without a successor");
-    stands(&mut state, 2, Standing::Dead);
+    set_state(&mut state, 2, MemberState::Dead);
     let others = |node: NodeId| node != NodeId(2);
     assert_eq!(state.next_voters(&set(&[1, 2, 3]), |_| true, others), Some(set(&[1, 3, 4])));
 }
@@ -75,7 +75,7 @@ fn a_voter_change_needs_both_majorities_and_drops_silent_voters_first() {
     let alive = |node: NodeId| node.0 >= 3;
     let five = set(&[1, 2, 3, 4, 5]);
     assert_eq!(state.next_voters(&five, |_| true, alive), None, "n1 and n2 may come back");
-    stands(&mut state, 5, Standing::Leaving);
+    set_state(&mut state, 5, MemberState::Leaving);
     assert_eq!(state.next_voters(&five, |_| true, alive), Some(set(&[1, 3, 4])), "both majorities answer");
     assert_eq!(state.next_voters(&five, |_| true, |node| node.0 >= 4), None, "the present voters have no majority");
     let two = in_zones(&["", ""]);
@@ -106,14 +106,14 @@ proptest! {
     fn a_silent_voter_keeps_its_vote(steps in prop::collection::vec((1u64..8, 0u8..4, any::<u8>()), 1..40)) {
         let mut state = in_zones(&["", "a", "b", "a", "b", "c", ""]);
         let mut voters = set(&[1]);
-        for (node, standing, up) in steps {
-            let standing = [Standing::Up, Standing::Up, Standing::Leaving, Standing::Dead][usize::from(standing)];
-            stands(&mut state, node, standing);
+        for (node, member_state, up) in steps {
+            let member_state = [MemberState::Up, MemberState::Up, MemberState::Leaving, MemberState::Dead][usize::from(member_state)];
+            set_state(&mut state, node, member_state);
             let answers = |node: NodeId| up >> node.0 & 1 == 1;
             let Some(next) = state.next_voters(&voters, answers, answers) else { continue };
             prop_assert!(2 * next.iter().filter(|node| answers(**node)).count() > next.len(), "no majority answers");
             let silenced = voters.difference(&next).find(|node| {
-                state.members[node].standing == Standing::Up && !answers(**node)
+                state.members[node].state == MemberState::Up && !answers(**node)
             });
             prop_assert!(silenced.is_none() || next.len() < voters.len(), "{silenced:?} was silent: {voters:?}, {next:?}");
             voters = next;

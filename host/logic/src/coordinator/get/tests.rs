@@ -1,7 +1,7 @@
 //! Tests of the read state machine: which owners it queries, what it returns, and which owners it repairs.
 
 use super::*;
-use crate::testing::{CARTS, LWW, Rules, formed, key, version};
+use crate::testing::{CARTS, FakeResolver, LWW, formed, key, version};
 
 const ME: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -15,24 +15,24 @@ fn record(written: u64) -> Record {
     Record::of(version(written, 1, Hlc(written), Some("v")))
 }
 
-fn hear(op: &mut ReadOp, node: NodeId, outcome: ReadOutcome) -> Next {
-    op.answered(node, outcome, &Rules::Work, 0)
+fn respond(op: &mut ReadOp, node: NodeId, outcome: ReadOutcome) -> Next {
+    op.answered(node, outcome, &FakeResolver::Work, 0)
 }
 
 fn holds(op: &mut ReadOp, node: NodeId, written: u64) -> Next {
-    hear(op, node, ReadOutcome::Record(record(written)))
+    respond(op, node, ReadOutcome::Record(record(written)))
 }
 
 fn digest(op: &mut ReadOp, node: NodeId, written: u64) -> Next {
-    hear(op, node, ReadOutcome::Digest(record(written).digest()))
+    respond(op, node, ReadOutcome::Digest(record(written).digest()))
 }
 
 fn refuses(op: &mut ReadOp, node: NodeId) -> Next {
-    hear(op, node, ReadOutcome::Refused(Refused::Busy))
+    respond(op, node, ReadOutcome::Refused(Refused::Busy))
 }
 
 /// The timestamp of the version that the read returns.
-fn sees(next: Next) -> u64 {
+fn returned(next: Next) -> u64 {
     match next {
         Next::Done(Ok(Answer::Found { versions, context: None, .. })) => versions[0].written.0,
         other => panic!("{other:?}"),
@@ -45,7 +45,7 @@ fn one_record_and_matching_digests_form_a_quorum() {
     let asked: Vec<_> = op.unanswered().collect();
     assert_eq!(asked, [(ME, Want::Record), (N2, Want::Digest)], "only R owners are queried");
     assert_eq!(digest(&mut op, N2, 5), Next::Wait, "a digest alone can't answer a read");
-    assert_eq!(sees(holds(&mut op, ME, 5)), 5);
+    assert_eq!(returned(holds(&mut op, ME, 5)), 5);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn with_r_1_another_owner_is_queried_only_if_the_first_refuses() {
     let mut op = op(1);
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(ME, Want::Record)]);
     assert_eq!(refuses(&mut op, ME), Next::Ask(vec![(N2, Want::Record)]));
-    assert_eq!(sees(holds(&mut op, N2, 5)), 5);
+    assert_eq!(returned(holds(&mut op, N2, 5)), 5);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_digest_mismatch_fetches_the_record_and_the_later_version_wins() {
     assert_eq!(digest(&mut op, N2, 6), Next::Ask(vec![(N2, Want::Record)]));
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(N2, Want::Record)]);
     assert_eq!(digest(&mut op, N2, 6), Next::Wait, "the record was already requested");
-    assert_eq!(sees(holds(&mut op, N2, 6)), 6);
+    assert_eq!(returned(holds(&mut op, N2, 6)), 6);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_read_completes_as_soon_as_r_owners_agree() {
     assert_eq!(op.hedge(), Next::Wait, "all owners were already queried");
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 6);
-    assert_eq!(sees(digest(&mut op, N3, 5)), 5, "two of three agree, whatever the third has");
+    assert_eq!(returned(digest(&mut op, N3, 5)), 5, "two of three agree, whatever the third has");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_hedge_requests_the_record_from_another_owner() {
     let asks = vec![(N2, Want::Record), (N3, Want::Digest)];
     assert_eq!((digest(&mut op, N2, 5), op.hedge()), (Next::Wait, Next::Ask(asks)));
     assert_eq!([op.hedge(), holds(&mut op, N2, 5)], [Next::Wait, Next::Wait]);
-    assert_eq!(sees(digest(&mut op, N3, 5)), 5);
+    assert_eq!(returned(digest(&mut op, N3, 5)), 5);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn the_other_owners_form_the_quorum_if_the_first_is_lost() {
     digest(&mut op, N2, 6);
     assert_eq!(op.lost(ME), Next::Ask(vec![(N2, Want::Record), (N3, Want::Digest)]));
     assert_eq!(holds(&mut op, N2, 6), Next::Wait);
-    assert_eq!(sees(digest(&mut op, N3, 6)), 6);
+    assert_eq!(returned(digest(&mut op, N3, 6)), 6);
 }
 
 #[test]
@@ -110,17 +110,17 @@ fn an_answer_after_a_refusal_counts() {
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 5);
     assert!(matches!(refuses(&mut op, N3), Next::Done(Err(_))));
-    assert_eq!(sees(digest(&mut op, N3, 5)), 5);
+    assert_eq!(returned(digest(&mut op, N3, 5)), 5);
 }
 
 #[test]
 fn a_session_read_queries_more_owners_until_one_is_recent_enough() {
-    assert_eq!(sees(holds(&mut op(1).at_least(Hlc(6)), ME, 6)), 6);
+    assert_eq!(returned(holds(&mut op(1).at_least(Hlc(6)), ME, 6)), 6);
     let mut op = op(1).at_least(Hlc(6));
     assert_eq!(holds(&mut op, ME, 5), Next::Ask(vec![(N2, Want::Digest), (N3, Want::Digest)]));
     assert_eq!((digest(&mut op, N2, 5), op.timed_out()), (Next::Wait, OpError::BehindSession));
     assert_eq!(digest(&mut op, N3, 6), Next::Ask(vec![(N3, Want::Record)]));
-    assert_eq!(sees(holds(&mut op, N3, 6)), 6);
+    assert_eq!(returned(holds(&mut op, N3, 6)), 6);
 }
 
 #[test]
@@ -135,18 +135,18 @@ fn expired_and_deleted_versions_are_not_returned() {
     let mut expiring = version(1, 1, Hlc(5), Some("v"));
     expiring.expires_ms = 1_000;
     let outcome = || ReadOutcome::Record(Record::of(expiring.clone()));
-    let shown = |op: &mut ReadOp, wall_ms| match op.answered(ME, outcome(), &Rules::Work, wall_ms) {
+    let shown = |op: &mut ReadOp, wall_ms| match op.answered(ME, outcome(), &FakeResolver::Work, wall_ms) {
         Next::Done(Ok(Answer::Found { versions, .. })) => versions.len(),
         other => panic!("{other:?}"),
     };
     assert_eq!((shown(&mut op, 999), shown(&mut op, 1_000)), (1, 0));
     let deleted = Record::of(version(1, 2, Hlc(6), None));
-    let next = hear(&mut op, ME, ReadOutcome::Record(deleted));
+    let next = respond(&mut op, ME, ReadOutcome::Record(deleted));
     assert_eq!(next, Next::Done(Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc(6) })));
 }
 
-fn mends(op: &mut ReadOp) -> Vec<(NodeId, bool, Vec<u64>)> {
-    let repairs = op.repairs(&Rules::Work).into_iter();
+fn take_repairs(op: &mut ReadOp) -> Vec<(NodeId, bool, Vec<u64>)> {
+    let repairs = op.repairs(&FakeResolver::Work).into_iter();
     repairs.map(|r| (r.owner, r.absent, r.versions.iter().map(|v| v.written.0).collect())).collect()
 }
 
@@ -155,17 +155,17 @@ fn owners_that_agree_need_no_repair() {
     let mut op = op(2);
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 5);
-    assert_eq!(mends(&mut op), []);
+    assert_eq!(take_repairs(&mut op), []);
 }
 
 #[test]
 fn stale_and_absent_replicas_are_repaired_once() {
     let mut op = op(3);
-    hear(&mut op, ME, ReadOutcome::Record(Record::default()));
+    respond(&mut op, ME, ReadOutcome::Record(Record::default()));
     holds(&mut op, N2, 6);
     holds(&mut op, N3, 5);
-    assert_eq!(mends(&mut op), [(ME, true, vec![6]), (N3, false, vec![6])]);
-    assert_eq!(mends(&mut op), []);
+    assert_eq!(take_repairs(&mut op), [(ME, true, vec![6]), (N3, false, vec![6])]);
+    assert_eq!(take_repairs(&mut op), []);
 }
 
 #[test]
@@ -175,9 +175,9 @@ fn a_newer_late_answer_repairs_the_owners_of_the_quorum() {
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 6);
     holds(&mut op, N3, 5);
-    assert_eq!(mends(&mut op), [], "the record of node 2 is still in flight");
-    op.late(N2, ReadOutcome::Record(record(6)));
-    assert_eq!(mends(&mut op), [(ME, false, vec![6]), (N3, false, vec![6])]);
+    assert_eq!(take_repairs(&mut op), [], "the record of node 2 is still in flight");
+    op.answered_late(N2, ReadOutcome::Record(record(6)));
+    assert_eq!(take_repairs(&mut op), [(ME, false, vec![6]), (N3, false, vec![6])]);
 }
 
 /// An owner that lacks two versions might receive only one. With the superseded dots, it would then delete the
@@ -187,17 +187,17 @@ fn superseded_dots_are_sent_with_the_last_missing_version() {
     let mut op = ReadOp::new(key("k"), [ME, N2, N3], 3, formed(1, (1, 1, 1)).keyspaces[&CARTS].policy());
     let old = version(1, 5, Hlc(5), Some("old"));
     let (one, two) = (version(2, 6, Hlc(6), Some("one")), version(3, 7, Hlc(7), Some("two")));
-    let past: Context = [old.dot].into_iter().collect();
-    let mut merged = Record::of(one.clone()).with_past(&past);
+    let superseded: Context = [old.dot].into_iter().collect();
+    let mut merged = Record::of(one.clone()).with_superseded(&superseded);
     merged.insert(two.clone());
     let mut half = Record::of(old.clone());
     half.insert(one.clone());
     for (node, record) in [(ME, merged), (N2, Record::of(old)), (N3, half)] {
-        hear(&mut op, node, ReadOutcome::Record(record));
+        respond(&mut op, node, ReadOutcome::Record(record));
     }
-    let mend = |owner, versions, past| Repair { owner, absent: false, versions, past };
-    let expected = [mend(N2, vec![one, two.clone()], Context::default()), mend(N3, vec![two], past)];
-    assert_eq!(op.repairs(&Rules::Work), expected);
+    let repair = |owner, versions, superseded| Repair { owner, absent: false, versions, superseded };
+    let expected = [repair(N2, vec![one, two.clone()], Context::default()), repair(N3, vec![two], superseded)];
+    assert_eq!(op.repairs(&FakeResolver::Work), expected);
 }
 
 #[test]
@@ -205,14 +205,14 @@ fn tombstones_and_expired_versions_are_repaired_unchanged() {
     let mut op = op(2);
     let mut expired = version(1, 1, Hlc(5), Some("v"));
     expired.expires_ms = 1;
-    hear(&mut op, ME, ReadOutcome::Record(Record::of(expired.clone())));
-    hear(&mut op, N2, ReadOutcome::Record(Record::default()));
+    respond(&mut op, ME, ReadOutcome::Record(Record::of(expired.clone())));
+    respond(&mut op, N2, ReadOutcome::Record(Record::default()));
     assert_eq!(
-        op.repairs(&Rules::Work),
-        [Repair { owner: N2, absent: true, versions: vec![expired], past: Context::default() }]
+        op.repairs(&FakeResolver::Work),
+        [Repair { owner: N2, absent: true, versions: vec![expired], superseded: Context::default() }]
     );
     let deleted = version(3, 1, Hlc(6), None);
-    op.late(N3, ReadOutcome::Record(Record::of(deleted.clone())));
-    let repairs = op.repairs(&Rules::Work);
+    op.answered_late(N3, ReadOutcome::Record(Record::of(deleted.clone())));
+    let repairs = op.repairs(&FakeResolver::Work);
     assert!(repairs.len() == 2 && repairs.iter().all(|r| r.versions == [deleted.clone()]), "{repairs:?}");
 }

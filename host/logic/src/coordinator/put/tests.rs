@@ -5,14 +5,14 @@ use crate::model::id::{Dot, KeyspaceId};
 use crate::port::{ResolverHash, Role};
 
 fn op(needed: u8) -> WriteOp {
-    seated(Seats { needed: [needed; 2], ..three() })
+    op_for(ReplicaSet { needed: [needed; 2], ..three() })
 }
 
-fn three() -> Seats {
-    Seats { owners: [1, 2, 3].map(NodeId).to_vec(), needed: [2; 2], ordering: [2; 2], ..Seats::default() }
+fn three() -> ReplicaSet {
+    ReplicaSet { owners: [1, 2, 3].map(NodeId).to_vec(), needed: [2; 2], ordering: [2; 2], ..ReplicaSet::default() }
 }
 
-fn seated(seats: Seats) -> WriteOp {
+fn op_for(replicas: ReplicaSet) -> WriteOp {
     let key = Key { keyspace: KeyspaceId(1), partition_key: Bytes::from_static(b"k"), sort_key: Bytes::new() };
     let version = Version {
         dot: Dot { counter: 1, ..Dot::default() },
@@ -23,34 +23,34 @@ fn seated(seats: Seats) -> WriteOp {
         value: None,
     };
     let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver };
-    WriteOp::new(key, (version, Context::default()), seats, Durability::Sync, policy)
+    WriteOp::new(key, (version, Context::default()), replicas, Durability::Sync, policy)
 }
 
 #[test]
 fn a_write_succeeds_when_w_distinct_owners_acknowledge() {
     let mut op = op(2);
-    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Held), Next::Wait);
-    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Held), Next::Wait);
-    assert_eq!(op.answered(NodeId(9), &WriteOutcome::Held), Next::Wait);
-    let done = op.answered(NodeId(3), &WriteOutcome::Held);
+    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), Next::Wait);
+    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), Next::Wait);
+    assert_eq!(op.answered(NodeId(9), &WriteOutcome::Stored), Next::Wait);
+    let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 0, context: None })));
 }
 
 #[test]
 fn a_stale_timestamp_is_not_an_acknowledgement() {
     let mut op = op(2);
-    op.answered(NodeId(1), &WriteOutcome::Held);
-    let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
-    assert_eq!(op.answered(NodeId(2), &stale), Next::Restamp { above: Hlc(50) });
+    op.answered(NodeId(1), &WriteOutcome::Stored);
+    let stale = WriteOutcome::StaleTimestamp { latest: Hlc(50) };
+    assert_eq!(op.answered(NodeId(2), &stale), Next::Retimestamp { above: Hlc(50) });
     let version = Version { written: Hlc(51), ..op.version.clone() };
-    op.again(version, three());
+    op.restart(version, three());
     assert_eq!(op.unanswered().count(), 3, "acks of the first attempt do not count for the second");
 }
 
 #[test]
 fn a_failed_write_reports_its_acknowledgements_and_refusals() {
     let mut op = op(3);
-    op.answered(NodeId(1), &WriteOutcome::Held);
+    op.answered(NodeId(1), &WriteOutcome::Stored);
     let Next::Done(Err(error)) = op.answered(NodeId(2), &WriteOutcome::Refused(Refused::DiskFull)) else {
         panic!("W=3 must fail after one refusal");
     };
@@ -71,38 +71,38 @@ fn the_error_for_too_many_siblings_explains_how_to_resolve_them() {
 }
 
 fn sloppy() -> WriteOp {
-    let stand_ins = vec![(NodeId(4), 16), (NodeId(5), 17), (NodeId(1), 0)];
-    seated(Seats { stand_ins, ..three() })
+    let fallbacks = vec![(NodeId(4), 16), (NodeId(5), 17), (NodeId(1), 0)];
+    op_for(ReplicaSet { fallbacks, ..three() })
 }
 
-fn away(node: NodeId) -> bool {
+fn is_reachable(node: NodeId) -> bool {
     ![2, 3].contains(&node.0)
 }
 
 #[test]
 fn only_as_many_fallbacks_are_chosen_as_the_quorum_needs() {
     let mut op = sloppy();
-    assert_eq!(op.call_stand_ins(|_| true), [], "all owners are reachable");
-    assert_eq!(op.call_stand_ins(away), [(NodeId(4), NodeId(2))]);
-    assert_eq!(op.call_stand_ins(away), [], "the hint is already in flight");
-    assert_eq!(op.unanswered_stand_ins().collect::<Vec<_>>(), [(NodeId(4), NodeId(2))]);
-    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Held), Next::Wait);
-    let done = op.answered(NodeId(1), &WriteOutcome::Held);
+    assert_eq!(op.choose_fallbacks(|_| true), [], "all owners are reachable");
+    assert_eq!(op.choose_fallbacks(is_reachable), [(NodeId(4), NodeId(2))]);
+    assert_eq!(op.choose_fallbacks(is_reachable), [], "the hint is already in flight");
+    assert_eq!(op.unanswered_fallbacks().collect::<Vec<_>>(), [(NodeId(4), NodeId(2))]);
+    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), Next::Wait);
+    let done = op.answered(NodeId(1), &WriteOutcome::Stored);
     assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 1, hints: 1, context: None })));
-    assert_eq!(op.owed().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
+    assert_eq!(op.owners_needing_hints().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
 }
 
 #[test]
 fn fallbacks_replace_slow_and_refusing_owners_until_none_is_left() {
     let mut op = sloppy();
-    op.mark_late();
-    op.answered(NodeId(1), &WriteOutcome::Held);
-    assert_eq!(op.call_stand_ins(|_| true), [(NodeId(4), NodeId(2))]);
+    op.mark_owners_overdue();
+    op.answered(NodeId(1), &WriteOutcome::Stored);
+    assert_eq!(op.choose_fallbacks(|_| true), [(NodeId(4), NodeId(2))]);
     let full = WriteOutcome::Refused(Refused::HintsFull);
     assert_eq!(op.answered(NodeId(4), &full), Next::Wait);
-    assert_eq!(op.call_stand_ins(|_| true), [(NodeId(5), NodeId(2))]);
+    assert_eq!(op.choose_fallbacks(|_| true), [(NodeId(5), NodeId(2))]);
     assert_eq!(op.answered(NodeId(5), &full), Next::Wait, "the owners may still answer");
-    assert_eq!(op.call_stand_ins(|_| true), []);
+    assert_eq!(op.choose_fallbacks(|_| true), []);
     op.answered(NodeId(2), &WriteOutcome::Refused(Refused::Busy));
     let Next::Done(Err(error)) = op.answered(NodeId(3), &WriteOutcome::Refused(Refused::Busy)) else {
         panic!("the write must fail when no node is left");
@@ -113,9 +113,9 @@ fn fallbacks_replace_slow_and_refusing_owners_until_none_is_left() {
 #[test]
 fn an_owner_and_its_fallback_count_as_one_acknowledgement() {
     let mut op = sloppy();
-    op.call_stand_ins(away);
-    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Held), Next::Wait);
-    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Held), Next::Wait, "both nodes fill the same slot");
+    op.choose_fallbacks(is_reachable);
+    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), Next::Wait);
+    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Stored), Next::Wait, "both nodes fill the same slot");
     assert_eq!(op.holders(), 1);
 }
 
@@ -123,28 +123,28 @@ fn an_owner_and_its_fallback_count_as_one_acknowledgement() {
 fn an_answer_from_a_fallback_that_was_not_chosen_is_ignored() {
     let mut op = sloppy();
     for node in [4, 5, 9] {
-        assert_eq!(op.answered(NodeId(node), &WriteOutcome::Held), Next::Wait);
+        assert_eq!(op.answered(NodeId(node), &WriteOutcome::Stored), Next::Wait);
     }
     assert_eq!(op.holders(), 0);
 }
 
 /// The replicas of a partition that moves from nodes 1, 2, 3 to nodes 1, 2, 4.
-fn moving() -> Seats {
+fn moving() -> ReplicaSet {
     let (old, next) = ([1, 2, 3].map(NodeId), [1, 2, 4].map(NodeId));
-    Seats::of(Tables { read: &old, old: &old, next: Some(&next), r: 2, w: [2; 2] }, None)
+    ReplicaSet::of(Owners { read: &old, old: &old, next: Some(&next), r: 2, w: [2; 2] }, None)
 }
 
 #[test]
 fn a_write_to_a_moving_partition_needs_quorums_of_old_and_new_owners() {
-    let held = |op: &mut WriteOp, node| op.answered(NodeId(node), &WriteOutcome::Held);
-    let mut op = seated(moving());
+    let ack = |op: &mut WriteOp, node| op.answered(NodeId(node), &WriteOutcome::Stored);
+    let mut op = op_for(moving());
     assert_eq!(op.owners, [1, 2, 3, 4].map(NodeId));
-    assert_eq!((held(&mut op, 1), held(&mut op, 3)), (Next::Wait, Next::Wait), "only one new owner has it");
-    assert!(matches!(held(&mut op, 4), Next::Done(Ok(Answer::Written { acks: 3, .. }))));
-    let mut both = seated(moving());
-    held(&mut both, 1);
-    assert!(matches!(held(&mut both, 2), Next::Done(Ok(Answer::Written { acks: 2, .. }))));
-    let mut lost = seated(moving());
+    assert_eq!((ack(&mut op, 1), ack(&mut op, 3)), (Next::Wait, Next::Wait), "only one new owner has it");
+    assert!(matches!(ack(&mut op, 4), Next::Done(Ok(Answer::Written { acks: 3, .. }))));
+    let mut both = op_for(moving());
+    ack(&mut both, 1);
+    assert!(matches!(ack(&mut both, 2), Next::Done(Ok(Answer::Written { acks: 2, .. }))));
+    let mut lost = op_for(moving());
     let full = WriteOutcome::Refused(Refused::DiskFull);
     assert_eq!(lost.answered(NodeId(3), &full), Next::Wait);
     assert!(matches!(lost.answered(NodeId(2), &full), Next::Done(Err(_))), "only one old owner is left");
@@ -152,58 +152,59 @@ fn a_write_to_a_moving_partition_needs_quorums_of_old_and_new_owners() {
 
 #[test]
 fn a_fallback_prefers_an_owner_that_counts_in_both_quorums() {
-    let mut op = seated(Seats { stand_ins: vec![(NodeId(7), 16), (NodeId(8), 17)], ..moving() });
-    op.answered(NodeId(1), &WriteOutcome::Held);
-    let away = |node: NodeId| ![2, 3, 4].contains(&node.0);
-    assert_eq!(op.call_stand_ins(away), [(NodeId(7), NodeId(2))], "node 2 is an old and a new owner");
+    let mut op = op_for(ReplicaSet { fallbacks: vec![(NodeId(7), 16), (NodeId(8), 17)], ..moving() });
+    op.answered(NodeId(1), &WriteOutcome::Stored);
+    let is_reachable = |node: NodeId| ![2, 3, 4].contains(&node.0);
+    assert_eq!(op.choose_fallbacks(is_reachable), [(NodeId(7), NodeId(2))], "node 2 is an old and a new owner");
 }
 
 #[test]
 fn a_write_that_a_majority_stored_keeps_its_timestamp() {
     let mut op = op(3);
-    let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
-    op.answered(NodeId(1), &WriteOutcome::Held);
+    let stale = WriteOutcome::StaleTimestamp { latest: Hlc(50) };
+    op.answered(NodeId(1), &WriteOutcome::Stored);
     assert!(!op.is_ordered());
-    op.answered(NodeId(2), &WriteOutcome::Held);
-    assert!(op.is_ordered() && op.name().ordered);
+    op.answered(NodeId(2), &WriteOutcome::Stored);
+    assert!(op.is_ordered() && op.identity().ordered);
     assert_eq!(op.answered(NodeId(3), &stale), Next::Merge, "the newer write must stay the winner");
-    let done = op.answered(NodeId(3), &WriteOutcome::Held);
+    let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 3, hints: 0, context: None })));
 }
 
 #[test]
 fn a_write_gets_a_new_timestamp_if_an_older_release_cannot_merge_it() {
     let mut op = op(3);
-    let stale = WriteOutcome::StaleStamp { latest: Hlc(50) };
+    let stale = WriteOutcome::StaleTimestamp { latest: Hlc(50) };
     for node in [1, 2] {
-        op.answered(NodeId(node), &WriteOutcome::Held);
+        op.answered(NodeId(node), &WriteOutcome::Stored);
     }
-    let said = (0..=MERGES_MAX).map(|_| op.answered(NodeId(3), &stale)).collect::<Vec<_>>();
-    assert_eq!(said.iter().filter(|next| **next == Next::Merge).count(), usize::from(MERGES_MAX));
-    assert_eq!(said.last(), Some(&Next::Restamp { above: Hlc(50) }));
+    let steps = (0..=MERGES_MAX).map(|_| op.answered(NodeId(3), &stale)).collect::<Vec<_>>();
+    assert_eq!(steps.iter().filter(|next| **next == Next::Merge).count(), usize::from(MERGES_MAX));
+    assert_eq!(steps.last(), Some(&Next::Retimestamp { above: Hlc(50) }));
 }
 
 #[test]
 fn a_timestamp_is_final_when_its_owners_overlap_every_write_quorum() {
     let owners = [1, 2, 3].map(NodeId);
-    let ordering = |w| Seats::of(Tables { read: &owners, old: &owners, next: None, r: 2, w: [w; 2] }, Some(3)).ordering;
+    let ordering =
+        |w| ReplicaSet::of(Owners { read: &owners, old: &owners, next: None, r: 2, w: [w; 2] }, Some(3)).ordering;
     assert_eq!([1, 2, 3].map(|w| ordering(w)[0]), [3, 2, 2], "with W=1, any single owner may hold a write");
     // While the partition moves, a majority of the old owners and a majority of the new owners are needed.
-    let mut op = seated(Seats { needed: [3; 2], ..moving() });
+    let mut op = op_for(ReplicaSet { needed: [3; 2], ..moving() });
     for node in [1, 3] {
-        op.answered(NodeId(node), &WriteOutcome::Held);
+        op.answered(NodeId(node), &WriteOutcome::Stored);
     }
     assert!(!op.is_ordered(), "only one new owner has it");
-    op.answered(NodeId(4), &WriteOutcome::Held);
+    op.answered(NodeId(4), &WriteOutcome::Stored);
     assert!(op.is_ordered());
 }
 
 #[test]
 fn fallbacks_do_not_make_a_timestamp_final() {
-    let mut op = seated(Seats { needed: [3; 2], stand_ins: vec![(NodeId(4), 16), (NodeId(5), 17)], ..three() });
-    op.call_stand_ins(away);
+    let mut op = op_for(ReplicaSet { needed: [3; 2], fallbacks: vec![(NodeId(4), 16), (NodeId(5), 17)], ..three() });
+    op.choose_fallbacks(is_reachable);
     for node in [1, 4, 5] {
-        op.answered(NodeId(node), &WriteOutcome::Held);
+        op.answered(NodeId(node), &WriteOutcome::Stored);
     }
     assert!(!op.is_ordered());
 }

@@ -63,22 +63,22 @@ pub(super) fn encode_deltas(deltas: &[Delta]) -> Vec<u8> {
         put_varint(&mut out, delta.keyspace.0.into());
         out.put_u16_le(delta.bucket);
         put_varint(&mut out, delta.epoch.0);
-        out.put_u128_le(delta.sum);
+        out.put_u128_le(delta.digest);
     }
-    sealed(out)
+    with_checksum(out)
 }
 
 /// Returns `None` if the bytes are damaged.
 pub(super) fn decode_deltas(bytes: &[u8]) -> Option<Vec<Delta>> {
-    let mut at = opened(bytes)?;
+    let mut at = verify_checksum(bytes)?;
     let mut deltas = Vec::new();
     while at.has_remaining() {
         let partition = PartitionId(at.try_get_u16_le().ok()?);
         let keyspace = KeyspaceId(get_varint(&mut at)?.try_into().ok()?);
         let bucket = at.try_get_u16_le().ok().filter(|bucket| u32::from(*bucket) < BUCKETS)?;
         let epoch = Epoch(get_varint(&mut at)?);
-        let sum = at.try_get_u128_le().ok()?;
-        deltas.push(Delta { partition, keyspace, bucket, epoch, sum });
+        let digest = at.try_get_u128_le().ok()?;
+        deltas.push(Delta { partition, keyspace, bucket, epoch, digest });
     }
     Some(deltas)
 }
@@ -88,43 +88,43 @@ pub(super) fn encode_page(page: &Page, last_commit: u64) -> Vec<u8> {
     put_varint(&mut out, last_commit);
     let parts = page.parts();
     put_varint(&mut out, parts.len() as u64);
-    for (epoch, sums) in parts {
+    for (epoch, digests) in parts {
         put_varint(&mut out, epoch.0);
         let mut bitmap = [0u8; BITMAP_BYTES];
-        sums.iter().for_each(|(bucket, _)| bitmap[usize::from(bucket) / 8] |= 1 << (bucket % 8));
+        digests.iter().for_each(|(bucket, _)| bitmap[usize::from(bucket) / 8] |= 1 << (bucket % 8));
         out.put_slice(&bitmap);
-        sums.iter().for_each(|(_, sum)| out.put_u128_le(sum));
+        digests.iter().for_each(|(_, digest)| out.put_u128_le(digest));
     }
-    sealed(out)
+    with_checksum(out)
 }
 
 /// Returns the page and the number of its last commit, or `None` if the bytes are damaged.
 pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
-    let mut at = opened(bytes)?;
+    let mut at = verify_checksum(bytes)?;
     let last_commit = get_varint(&mut at)?;
     let mut parts = Vec::new();
     for _ in 0..get_varint(&mut at)? {
         let epoch = Epoch(get_varint(&mut at)?);
         let bitmap = at.split_at_checked(BITMAP_BYTES)?;
         at = bitmap.1;
-        let mut sums = Part::default();
+        let mut digests = Part::default();
         for bucket in 0..BUCKETS as u16 {
             if bitmap.0[usize::from(bucket) / 8] >> (bucket % 8) & 1 == 1 {
-                sums.add(bucket, at.try_get_u128_le().ok()?);
+                digests.add(bucket, at.try_get_u128_le().ok()?);
             }
         }
-        parts.push((epoch, sums));
+        parts.push((epoch, digests));
     }
     (!at.has_remaining()).then_some((Page::of_parts(parts)?, last_commit))
 }
 
-fn sealed(mut out: Vec<u8>) -> Vec<u8> {
+fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {
     let checksum = xxh3_64(&out);
     out.put_u64_le(checksum);
     out
 }
 
-fn opened(bytes: &[u8]) -> Option<&[u8]> {
+fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (body, checksum) = bytes.split_last_chunk()?;
     (u64::from_le_bytes(*checksum) == xxh3_64(body)).then_some(body)
 }

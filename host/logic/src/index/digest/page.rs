@@ -1,7 +1,7 @@
 //! A page holds the digests of one keyspace in one partition. It is the unit of checkpointing.
 
 use super::part::Part;
-use super::{Age, Delta, Sums};
+use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 pub const FLUSH_EVERY: usize = 2_048;
 
 /// The number of digests in a full page: the base and two epochs.
-const PAGE_SUMS_MAX: usize = 3 * BUCKETS as usize;
+const PAGE_DIGESTS_MAX: usize = 3 * BUCKETS as usize;
 
 /// The fixed cost of writing a page, expressed as a number of digests.
 const PAGE_COST: usize = 32;
@@ -43,7 +43,7 @@ impl Page {
             self.epochs.insert(0, (delta.epoch, Part::default()));
         }
         let own = self.epochs.iter_mut().find(|(epoch, _)| *epoch == delta.epoch);
-        own.map_or(&mut self.base, |(_, sums)| sums).add(delta.bucket, delta.sum);
+        own.map_or(&mut self.base, |(_, digests)| digests).add(delta.bucket, delta.digest);
     }
 
     /// Adds all epochs before the latest two to the base.
@@ -51,8 +51,8 @@ impl Page {
         let kept = self.newest().0.saturating_sub(1);
         while let Some((epoch, _)) = self.epochs.first().filter(|(epoch, _)| epoch.0 < kept) {
             debug_assert!(epoch.0 < kept);
-            let (_, sums) = self.epochs.remove(0);
-            sums.iter().for_each(|(bucket, sum)| self.base.add(bucket, sum));
+            let (_, digests) = self.epochs.remove(0);
+            digests.iter().for_each(|(bucket, digest)| self.base.add(bucket, digest));
         }
     }
 
@@ -63,16 +63,16 @@ impl Page {
 
     /// Adds the digests of `age`, relative to `current`, to `into`. Returns false if the page has a later epoch than
     /// `current`, because the requested epochs may be folded together with others.
-    pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut Sums) -> bool {
+    pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
         }
         let base = matches!(age, Age::Closed | Age::Any).then_some(&self.base);
         let own = self.epochs.iter().filter(|(epoch, _)| age.spans(*epoch, current));
-        for sums in base.into_iter().chain(own.map(|(_, sums)| sums)) {
-            for (bucket, sum) in sums.iter() {
+        for digests in base.into_iter().chain(own.map(|(_, digests)| digests)) {
+            for (bucket, digest) in digests.iter() {
                 let all = &mut into[usize::from(bucket)];
-                *all = all.wrapping_add(sum);
+                *all = all.wrapping_add(digest);
             }
         }
         true
@@ -81,24 +81,24 @@ impl Page {
     /// The base, as epoch 0, followed by the separate epochs. Pages are stored in this order.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
-        base.into_iter().chain(self.epochs.iter().map(|(epoch, sums)| (*epoch, sums))).collect()
+        base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
     }
 
     /// Whether any digest is nonzero.
-    pub(super) fn holds_some(&self) -> bool {
-        self.parts().iter().any(|(_, sums)| sums.iter().next().is_some())
+    pub(super) fn has_records(&self) -> bool {
+        self.parts().iter().any(|(_, digests)| digests.iter().next().is_some())
     }
 
     /// The first bucket at or after `bucket` with a nonzero digest.
-    pub(super) fn filled(&self, bucket: u16) -> Option<u16> {
-        let first = |sums: &Part| sums.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
-        self.parts().into_iter().filter_map(|(_, sums)| first(sums)).min()
+    pub(super) fn first_filled(&self, bucket: u16) -> Option<u16> {
+        let first = |digests: &Part| digests.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
+        self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
     /// The cost of writing this page, expressed as a number of deltas.
     pub(super) fn cost(&self) -> usize {
-        let sums = self.base.weight() + self.epochs.iter().map(|(_, sums)| sums.weight()).sum::<usize>();
-        (FLUSH_EVERY * (PAGE_COST + sums)).div_ceil(PAGE_SUMS_MAX).min(FLUSH_EVERY)
+        let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
+        (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)
     }
 
     /// The inverse of [`Self::parts`]. Returns `None` if the number of parts is invalid.

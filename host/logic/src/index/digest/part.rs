@@ -1,25 +1,25 @@
 //! Stores the digests of one epoch in a sparse or a dense array. So a small keyspace needs little memory in each
 //! partition.
 
-use super::nothing;
+use super::zeroed;
 use crate::model::id::BUCKETS;
 use alloc::vec::Vec;
 
 /// With more nonzero digests than this, a [`Part`] switches to the dense form.
-const FEW_MAX: usize = 128;
+const SPARSE_MAX: usize = 128;
 
 /// One digest for each bucket, all zero by default.
 #[derive(Clone, Debug)]
 pub(super) enum Part {
     /// The nonzero digests, ordered by bucket.
-    Few(Vec<(u16, u128)>),
+    Sparse(Vec<(u16, u128)>),
     /// All digests, indexed by bucket.
-    Many(Vec<u128>),
+    Dense(Vec<u128>),
 }
 
 impl Default for Part {
     fn default() -> Self {
-        Self::Few(Vec::new())
+        Self::Sparse(Vec::new())
     }
 }
 
@@ -34,54 +34,56 @@ impl Eq for Part {}
 
 impl Part {
     /// Adds to a bucket's digest, with wrapping.
-    pub(super) fn add(&mut self, bucket: u16, sum: u128) {
+    pub(super) fn add(&mut self, bucket: u16, digest: u128) {
         let bucket = bucket % BUCKETS as u16;
         match self {
-            Self::Few(few) => match few.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {
+            Self::Sparse(sparse) => match sparse.binary_search_by_key(&bucket, |(bucket, _)| *bucket) {
                 Ok(at) => {
-                    few[at].1 = few[at].1.wrapping_add(sum);
-                    if few[at].1 == 0 {
-                        few.remove(at);
+                    sparse[at].1 = sparse[at].1.wrapping_add(digest);
+                    if sparse[at].1 == 0 {
+                        sparse.remove(at);
                     }
                 }
-                Err(_) if sum == 0 => {}
-                Err(at) if few.len() < FEW_MAX => few.insert(at, (bucket, sum)),
+                Err(_) if digest == 0 => {}
+                Err(at) if sparse.len() < SPARSE_MAX => sparse.insert(at, (bucket, digest)),
                 Err(_) => {
-                    let mut many = nothing();
-                    few.iter().for_each(|(bucket, sum)| many[usize::from(*bucket)] = *sum);
-                    many[usize::from(bucket)] = sum;
-                    *self = Self::Many(many);
+                    let mut dense = zeroed();
+                    sparse.iter().for_each(|(bucket, digest)| dense[usize::from(*bucket)] = *digest);
+                    dense[usize::from(bucket)] = digest;
+                    *self = Self::Dense(dense);
                 }
             },
-            Self::Many(many) => {
-                let kept = &mut many[usize::from(bucket)];
-                *kept = kept.wrapping_add(sum);
+            Self::Dense(dense) => {
+                let kept = &mut dense[usize::from(bucket)];
+                *kept = kept.wrapping_add(digest);
             }
         }
     }
 
     pub(super) fn get(&self, bucket: u16) -> u128 {
         match self {
-            Self::Few(few) => few.binary_search_by_key(&bucket, |(bucket, _)| *bucket).map_or(0, |at| few[at].1),
-            Self::Many(many) => many.get(usize::from(bucket)).copied().unwrap_or(0),
+            Self::Sparse(sparse) => {
+                sparse.binary_search_by_key(&bucket, |(bucket, _)| *bucket).map_or(0, |at| sparse[at].1)
+            }
+            Self::Dense(dense) => dense.get(usize::from(bucket)).copied().unwrap_or(0),
         }
     }
 
     /// The buckets with a nonzero digest, in ascending order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u16, u128)> + '_ {
-        let (few, many) = match self {
-            Self::Few(few) => (&few[..], &[][..]),
-            Self::Many(many) => (&[][..], &many[..]),
+        let (sparse, dense) = match self {
+            Self::Sparse(sparse) => (&sparse[..], &[][..]),
+            Self::Dense(dense) => (&[][..], &dense[..]),
         };
-        let many = many.iter().zip(0..).filter(|(sum, _)| **sum != 0).map(|(sum, bucket)| (bucket, *sum));
-        few.iter().copied().chain(many)
+        let dense = dense.iter().zip(0..).filter(|(digest, _)| **digest != 0).map(|(digest, bucket)| (bucket, *digest));
+        sparse.iter().copied().chain(dense)
     }
 
     /// The number of digests in memory, as an estimate of the stored size.
     pub(super) fn weight(&self) -> usize {
         match self {
-            Self::Few(few) => few.len(),
-            Self::Many(many) => many.len(),
+            Self::Sparse(sparse) => sparse.len(),
+            Self::Dense(dense) => dense.len(),
         }
     }
 }
@@ -94,15 +96,15 @@ mod tests {
     proptest! {
         #[test]
         fn a_part_behaves_like_a_plain_array(deltas in prop::collection::vec((0u16..300, 0u128..3), 0..900)) {
-            let (mut part, mut plain) = (Part::default(), nothing());
-            for (bucket, sum) in deltas {
-                let sum = sum.wrapping_sub(1);
-                part.add(bucket, sum);
-                plain[usize::from(bucket)] = plain[usize::from(bucket)].wrapping_add(sum);
+            let (mut part, mut plain) = (Part::default(), zeroed());
+            for (bucket, digest) in deltas {
+                let digest = digest.wrapping_sub(1);
+                part.add(bucket, digest);
+                plain[usize::from(bucket)] = plain[usize::from(bucket)].wrapping_add(digest);
             }
             prop_assert!((0..BUCKETS as u16).all(|bucket| part.get(bucket) == plain[usize::from(bucket)]));
-            let some = plain.iter().zip(0u16..).filter(|(sum, _)| **sum != 0);
-            prop_assert!(part.iter().eq(some.map(|(sum, bucket)| (bucket, *sum))));
+            let some = plain.iter().zip(0u16..).filter(|(digest, _)| **digest != 0);
+            prop_assert!(part.iter().eq(some.map(|(digest, bucket)| (bucket, *digest))));
         }
     }
 }

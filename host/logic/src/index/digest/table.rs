@@ -1,8 +1,8 @@
 //! Keeps a node's digests in memory, persists them as pages and a delta log, and recovers them at startup.
 
 use super::page::{FLUSH_EVERY, Page, PageId};
-use super::{Buckets, Contributions, Delta, Range, Sums, codec, difference, nothing};
-use crate::index::metadata::Outline;
+use super::{BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
+use crate::index::metadata::RecordMeta;
 use crate::model::id::{Epoch, Key, KeyspaceId, PartitionId};
 use crate::model::record::Record;
 use crate::port::{Batch, Change, Durability, Read, Store, StoreError, Table};
@@ -18,7 +18,7 @@ const ENTRY_COST: usize = 3;
 const TRIM_EVERY: u64 = 1_024;
 
 /// A recomputation reports its progress each time it has read this many records.
-const WATCH_EVERY: u64 = 1_024;
+const PROGRESS_EVERY: u64 = 1_024;
 
 /// The maximum number of pages in one batch of a rebuild.
 const REBUILD_PAGES_MAX: usize = 64;
@@ -59,7 +59,7 @@ impl DigestTable {
     /// # Errors
     /// When the store can't read or write. An interrupted rebuild starts over at the next call.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
-        let table = Self::open_watched(store, keyspaces, &mut |_| true)?;
+        let table = Self::open_with_progress(store, keyspaces, &mut |_| true)?;
         // The callback never cancels, so the table is always present.
         Ok(table.unwrap_or_default())
     }
@@ -71,17 +71,17 @@ impl DigestTable {
     ///
     /// # Errors
     /// When the store can't read or write.
-    pub fn open_watched(
+    pub fn open_with_progress(
         store: &dyn Store,
         keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>,
-        watch: &mut dyn FnMut(u64) -> bool,
+        progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Option<Self>, StoreError> {
         let copies: BTreeMap<_, _> = keyspaces.into_iter().collect();
         if let Some(mut table) = Self::load(store)? {
             table.copies = copies;
             return Ok(Some(table));
         }
-        let Some(mut table) = recompute_watched(store, copies, watch)? else { return Ok(None) };
+        let Some(mut table) = recompute_with_progress(store, copies, progress)? else { return Ok(None) };
         (table.next, table.trimmed) = (1, 1);
         // Invalid digests must be deleted even if there are no records. Otherwise later commits would be mixed with
         // them.
@@ -164,7 +164,7 @@ impl DigestTable {
 
     /// Sets the known keyspaces and their replication factors, the highest in any active ring. Digests of other
     /// keyspaces are kept, but not compared.
-    pub fn learn(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
+    pub fn set_keyspaces(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.copies = keyspaces.into_iter().collect();
     }
 
@@ -209,7 +209,7 @@ impl DigestTable {
     }
 
     /// Applies the staged deltas if their batch was committed, and discards them otherwise.
-    pub fn settle(&mut self, committed: bool) {
+    pub fn finish(&mut self, committed: bool) {
         let Some(staged) = self.staged.take().filter(|_| committed) else { return };
         for id in staged.flushed {
             let dirty = self.pages.get_mut(&id).and_then(|page| page.dirty.take());
@@ -238,60 +238,60 @@ impl DigestTable {
 
     /// The digests of a range. Returns `None` if the epochs can't be separated, because a later epoch has records.
     #[must_use]
-    pub fn sums(&self, range: Range) -> Option<Sums> {
-        let mut sums = nothing();
+    pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
+        let mut digests = zeroed();
         let shared = |keyspace| self.copies(keyspace).is_some_and(|copies| copies >= range.copies_min);
         for (_, page) in self.of(range.partition).filter(|(keyspace, _)| shared(*keyspace)) {
-            if !page.add_to(range.epoch, range.age, &mut sums) {
+            if !page.add_to(range.epoch, range.age, &mut digests) {
                 return None;
             }
         }
-        Some(sums)
+        Some(digests)
     }
 
     /// Returns the deltas that make a bucket's digests equal to `records`, the recomputed digests.
     #[must_use]
-    pub fn correct(
+    pub fn corrections(
         &self,
         partition: PartitionId,
         bucket: u16,
         records: &BTreeMap<(KeyspaceId, Epoch), u128>,
     ) -> Vec<Delta> {
         let mut deltas: BTreeMap<(KeyspaceId, Epoch), u128> = BTreeMap::new();
-        for (&(keyspace, epoch), &sum) in records {
+        for (&(keyspace, epoch), &digest) in records {
             let kept = self.pages.get(&(partition, keyspace)).map_or(epoch, |page| page.part_of(epoch));
             let delta = deltas.entry((keyspace, kept)).or_default();
-            *delta = delta.wrapping_add(sum);
+            *delta = delta.wrapping_add(digest);
         }
         for (keyspace, page) in self.of(partition) {
-            for (epoch, sums) in page.parts() {
+            for (epoch, digests) in page.parts() {
                 let delta = deltas.entry((keyspace, page.part_of(epoch))).or_default();
-                *delta = delta.wrapping_sub(sums.get(bucket));
+                *delta = delta.wrapping_sub(digests.get(bucket));
             }
         }
-        let changed = deltas.into_iter().filter(|(_, sum)| *sum != 0);
-        changed.map(|((keyspace, epoch), sum)| Delta { partition, keyspace, bucket, epoch, sum }).collect()
+        let changed = deltas.into_iter().filter(|(_, digest)| *digest != 0);
+        changed.map(|((keyspace, epoch), digest)| Delta { partition, keyspace, bucket, epoch, digest }).collect()
     }
 
     /// The partitions that have records, each paired with the replication factors of its keyspaces.
     #[must_use]
     pub fn held(&self) -> Vec<(PartitionId, u8)> {
-        let held = self.pages.iter().filter(|(_, page)| page.holds_some()).map(|(id, _)| *id);
+        let held = self.pages.iter().filter(|(_, page)| page.has_records()).map(|(id, _)| *id);
         let held = held.filter_map(|(partition, keyspace)| Some((partition, self.copies(keyspace)?)));
         held.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// The first bucket at or after `bucket` in which the keyspace has records.
     #[must_use]
-    pub fn filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16> {
-        self.pages.get(&(partition, keyspace))?.filled(bucket)
+    pub fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16> {
+        self.pages.get(&(partition, keyspace))?.first_filled(bucket)
     }
 
     /// The first partition with digests of a dropped keyspace: an unknown keyspace whose id is below `next`.
     #[must_use]
     pub fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
         let is_dropped = |keyspace: KeyspaceId| keyspace < next && self.copies(keyspace).is_none();
-        let left = self.pages.iter().find(|((_, keyspace), page)| is_dropped(*keyspace) && page.holds_some());
+        let left = self.pages.iter().find(|((_, keyspace), page)| is_dropped(*keyspace) && page.has_records());
         left.map(|((partition, _), _)| *partition)
     }
 
@@ -299,16 +299,16 @@ impl DigestTable {
     #[must_use]
     pub fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16> {
         let mut found: Contributions = BTreeMap::new();
-        for (&(keyspace, bucket, epoch), &sum) in records {
+        for (&(keyspace, bucket, epoch), &digest) in records {
             let part = self.pages.get(&(partition, keyspace)).map_or(epoch, |page| page.part_of(epoch));
             let all = found.entry((keyspace, bucket, part)).or_default();
-            *all = all.wrapping_add(sum);
+            *all = all.wrapping_add(digest);
         }
         for (keyspace, page) in self.of(partition) {
-            for (epoch, sums) in page.parts() {
+            for (epoch, digests) in page.parts() {
                 let part = page.part_of(epoch);
                 // Most buckets of a small partition are empty, and `iter` skips them.
-                for (bucket, kept) in sums.iter().filter(|(bucket, _)| buckets.contains(bucket)) {
+                for (bucket, kept) in digests.iter().filter(|(bucket, _)| buckets.contains(bucket)) {
                     let left = found.entry((keyspace, bucket, part)).or_default();
                     *left = left.wrapping_sub(kept);
                 }
@@ -341,33 +341,33 @@ impl DigestTable {
 /// # Errors
 /// When the store can't read.
 pub fn recompute(store: &dyn Read, copies: BTreeMap<KeyspaceId, u8>) -> Result<DigestTable, StoreError> {
-    recompute_watched(store, copies, &mut |_| true).map(Option::unwrap_or_default)
+    recompute_with_progress(store, copies, &mut |_| true).map(Option::unwrap_or_default)
 }
 
-fn recompute_watched(
+fn recompute_with_progress(
     store: &dyn Read,
     copies: BTreeMap<KeyspaceId, u8>,
-    watch: &mut dyn FnMut(u64) -> bool,
+    progress: &mut dyn FnMut(u64) -> bool,
 ) -> Result<Option<DigestTable>, StoreError> {
     let mut table = DigestTable { copies, ..DigestTable::default() };
     let mut deltas = Vec::new();
-    let (mut records, mut goes_on) = (0u64, true);
+    let (mut records, mut proceed) = (0u64, true);
     store.scan(Table::Records, &[], None, &mut |key, value| {
         records += 1;
-        if records.is_multiple_of(WATCH_EVERY) {
-            goes_on = watch(records);
-            if !goes_on {
+        if records.is_multiple_of(PROGRESS_EVERY) {
+            proceed = progress(records);
+            if !proceed {
                 return ControlFlow::Break(());
             }
         }
         let record = Record::decode(&Bytes::copy_from_slice(value)).ok();
         let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
         if let Some((record, keyspace)) = record.zip(keyspace) {
-            difference(key, keyspace, &[], &Outline::of(&record).rows, &mut deltas);
+            difference(key, keyspace, &[], &RecordMeta::of(&record).rows, &mut deltas);
             table.apply(0, deltas.iter());
             deltas.clear();
         }
         ControlFlow::Continue(())
     })?;
-    Ok(goes_on.then_some(table))
+    Ok(proceed.then_some(table))
 }

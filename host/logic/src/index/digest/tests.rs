@@ -1,5 +1,5 @@
 use super::*;
-use crate::index::metadata::Outline;
+use crate::index::metadata::RecordMeta;
 use crate::model::id::{Epoch, Key, KeyspaceId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -7,13 +7,13 @@ use crate::model::version::Version;
 use crate::port::{Change, Durability, Store, StoreError, Table};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::replica::absorb;
-use crate::testing::{COPIES, Disk, FIRST, PARTITION_BITS, Rules, formed, job, key, version};
+use crate::replica::merge_writes;
+use crate::testing::{COPIES, Disk, FIRST, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use bytes::Bytes;
 use proptest::prelude::*;
 
 /// The digests of every range that a peer could request.
-fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<Sums>)> {
+fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<BucketDigests>)> {
     let ranges = (0..1 << PARTITION_BITS).flat_map(|partition| {
         (2..=3).flat_map(move |copies_min| {
             let partition = PartitionId(partition);
@@ -27,10 +27,10 @@ fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<Sums>)> {
             })
         })
     });
-    ranges.map(|range| (range, digests.sums(range))).collect()
+    ranges.map(|range| (range, digests.bucket_digests(range))).collect()
 }
 
-fn agrees(disk: &Disk, current: u64) {
+fn assert_matches_records(disk: &Disk, current: u64) {
     let (kept, recomputed) = (disk.digests(|digests| all(digests, current)), all(&disk.recomputed(), current));
     for ((range, kept), (_, recomputed)) in kept.into_iter().zip(recomputed) {
         assert!(kept == recomputed, "{range:?} seen from {current} differs");
@@ -80,15 +80,15 @@ fn stored_digests_are_loaded_instead_of_recomputed() {
                 keyspace: FIRST,
                 bucket: (number % 1_000) as u16,
                 epoch: Epoch(5 + number * epochs / (3 * FLUSH_EVERY as u64)),
-                sum: 1 << (number % 100),
+                digest: 1 << (number % 100),
             };
             let batch = table.stage(vec![delta]);
             disk.apply(batch, Durability::Os).unwrap();
-            table.settle(true);
+            table.finish(true);
         }
         let again = DigestTable::open(&disk, [(FIRST, 3)]).unwrap();
         assert!(all(&table, 10) == all(&again, 10), "{epochs} epochs");
-        assert!(all(&table, 10).iter().any(|(_, sums)| sums.as_ref().is_some_and(|sums| root(sums) != 0)));
+        assert!(all(&table, 10).iter().any(|(_, digests)| digests.as_ref().is_some_and(|digests| root(digests) != 0)));
     }
 }
 
@@ -107,22 +107,22 @@ proptest! {
             };
             match act {
                 Act::Write { jobs, rules } => {
-                    let rules = [Rules::Work, Rules::Fail, Rules::Nonsense][usize::from(rules)];
-                    let _ = absorb(disk.ports(&rules), &group(jobs));
+                    let rules = [FakeResolver::Work, FakeResolver::Fail, FakeResolver::Nonsense][usize::from(rules)];
+                    let _ = merge_writes(disk.ports(&rules), &group(jobs));
                 }
                 Act::FullDisk { jobs } => {
                     disk.fail(Some(StoreError::Full("no space".into())));
-                    let _ = absorb(disk.ports(&Rules::Work), &group(jobs));
+                    let _ = merge_writes(disk.ports(&FakeResolver::Work), &group(jobs));
                     disk.fail(None);
                 }
                 Act::Restart => disk.restart(),
                 Act::LosePower => disk.lose_power(),
             }
             if i % 3 == 0 {
-                agrees(&disk, epoch);
+                assert_matches_records(&disk, epoch);
             }
         }
-        agrees(&disk, 1_000);
+        assert_matches_records(&disk, 1_000);
     }
 
     #[test]
@@ -132,10 +132,10 @@ proptest! {
     ) {
         let (one, many) = (Disk::default(), Disk::default());
         let jobs: Vec<_> = writes.into_iter().map(|(name, node, at)| write(name, node, at, 1 + at / 20)).collect();
-        let _ = absorb(one.ports(&Rules::Work), &jobs);
+        let _ = merge_writes(one.ports(&FakeResolver::Work), &jobs);
         let reversed: Vec<_> = jobs.into_iter().rev().collect();
         for group in reversed.chunks(cut) {
-            let _ = absorb(many.ports(&Rules::Work), group);
+            let _ = merge_writes(many.ports(&FakeResolver::Work), group);
         }
         // Conflict resolution does not depend on the order of writes, so the digests don't either.
         prop_assert!(one.digests(|digests| all(digests, 4)) == many.digests(|digests| all(digests, 4)));
@@ -153,11 +153,12 @@ fn cached_and_stored_metadata_give_the_same_contributions() {
     let mut record = Record::of(version(1, 1, Hlc(10), Some("a")));
     record.insert(version(2, 1, Hlc(11), None));
     let key = key("k").engine_key(PARTITION_BITS);
-    let sum = |outline: &Outline| outline.rows.iter().map(|row| contribution(key_hash(&key), row)).collect::<Vec<_>>();
-    let remembered = Outline::of(&record);
-    let read = Outline::of(&Record::decode(&record.encode()).unwrap());
-    assert_eq!(sum(&remembered), sum(&read));
-    assert_ne!(sum(&remembered)[0], sum(&remembered)[1]);
+    let contributions =
+        |meta: &RecordMeta| meta.rows.iter().map(|row| contribution(key_hash(&key), row)).collect::<Vec<_>>();
+    let cached = RecordMeta::of(&record);
+    let read = RecordMeta::of(&Record::decode(&record.encode()).unwrap());
+    assert_eq!(contributions(&cached), contributions(&read));
+    assert_ne!(contributions(&cached)[0], contributions(&cached)[1]);
 }
 
 /// If the hash changed, owners that run different releases would never have equal digests.
@@ -182,15 +183,15 @@ fn a_write_moves_its_key_to_its_own_epoch() {
             purged: Epoch(0),
             closed: Epoch(0),
         };
-        disk.digests(|digests| root(&digests.sums(range).unwrap()))
+        disk.digests(|digests| root(&digests.bucket_digests(range).unwrap()))
     };
     let put = |written, epoch| {
         job(&key("a"), Version { epoch: Epoch(epoch), ..version(1, written, Hlc(written), Some("v")) })
     };
-    let _ = absorb(disk.ports(&Rules::Work), &[put(1, 2)]);
+    let _ = merge_writes(disk.ports(&FakeResolver::Work), &[put(1, 2)]);
     let (closed, nothing) = (at(Age::Closed), 0);
     assert_ne!(closed, nothing);
-    let _ = absorb(disk.ports(&Rules::Work), &[put(2, 9)]);
+    let _ = merge_writes(disk.ports(&FakeResolver::Work), &[put(2, 9)]);
     assert_eq!((at(Age::Closed), at(Age::Previous)), (nothing, nothing));
     assert_ne!(at(Age::Open), nothing);
 }
@@ -199,7 +200,7 @@ fn a_write_moves_its_key_to_its_own_epoch() {
 fn no_digests_are_returned_if_a_later_epoch_has_records() {
     let disk = Disk::default();
     let late = Version { epoch: Epoch(9), ..version(1, 1, Hlc(1), Some("v")) };
-    let _ = absorb(disk.ports(&Rules::Work), &[job(&key("a"), late)]);
+    let _ = merge_writes(disk.ports(&FakeResolver::Work), &[job(&key("a"), late)]);
     let partition = key("a").place(PARTITION_BITS).partition;
     let range = |epoch| Range {
         partition,
@@ -209,8 +210,8 @@ fn no_digests_are_returned_if_a_later_epoch_has_records() {
         purged: Epoch(0),
         closed: Epoch(0),
     };
-    assert_eq!(disk.digests(|digests| digests.sums(range(8))), None);
-    assert!(disk.digests(|digests| digests.sums(range(9))).is_some());
+    assert_eq!(disk.digests(|digests| digests.bucket_digests(range(8))), None);
+    assert!(disk.digests(|digests| digests.bucket_digests(range(9))).is_some());
 }
 
 #[test]
@@ -218,7 +219,10 @@ fn a_range_can_exclude_keyspaces_with_fewer_replicas() {
     let disk = Disk::default();
     let first = Key { keyspace: FIRST, ..key("a") };
     let policy = formed(1, (1, 1, 1)).keyspaces[&FIRST].policy();
-    let _ = absorb(disk.ports(&Rules::Work), &[WriteJob { policy, ..job(&first, version(1, 1, Hlc(1), Some("v"))) }]);
+    let _ = merge_writes(
+        disk.ports(&FakeResolver::Work),
+        &[WriteJob { policy, ..job(&first, version(1, 1, Hlc(1), Some("v"))) }],
+    );
     let partition = first.place(PARTITION_BITS).partition;
     let range = |copies_min| Range {
         partition,
@@ -228,7 +232,7 @@ fn a_range_can_exclude_keyspaces_with_fewer_replicas() {
         purged: Epoch(0),
         closed: Epoch(0),
     };
-    let root = |copies_min| disk.digests(|digests| super::root(&digests.sums(range(copies_min)).unwrap()));
+    let root = |copies_min| disk.digests(|digests| super::root(&digests.bucket_digests(range(copies_min)).unwrap()));
     assert_ne!(root(2), 0);
     assert_eq!(root(3), 0, "the third owner does not store this keyspace");
 }
@@ -238,9 +242,9 @@ fn a_write_to_an_unknown_keyspace_is_refused() {
     let disk = Disk::default();
     let mut stranger = job(&key("a"), version(1, 1, Hlc(1), Some("v")));
     stranger.key.keyspace = KeyspaceId(77);
-    let (outcomes, figures) = absorb(disk.ports(&Rules::Work), &[stranger]);
+    let (outcomes, stats) = merge_writes(disk.ports(&FakeResolver::Work), &[stranger]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::UnknownKeyspace)]);
-    assert_eq!(figures.written, 0);
+    assert_eq!(stats.written, 0);
 }
 
 #[test]
@@ -248,21 +252,21 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
     let disk = Disk::default();
     for round in 0..60u64 {
         let jobs: Vec<_> = (0..500).map(|i| write(i * 7 % 900, 1, round * 500 + i + 1, 3 + round / 20)).collect();
-        let _ = absorb(disk.ports(&Rules::Work), &jobs);
+        let _ = merge_writes(disk.ports(&FakeResolver::Work), &jobs);
         if round % 7 == 0 {
             disk.restart();
         }
     }
-    agrees(&disk, 5);
+    assert_matches_records(&disk, 5);
     // The log is also bounded for many small commits. Each costs 4: one delta, plus 3 for the log entry.
     for i in 0..12_000u64 {
-        let _ = absorb(disk.ports(&Rules::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
+        let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }
     let entries = disk.digests(|digests| digests.log_entries());
     let pages = (1 << PARTITION_BITS) * 2;
     assert!(entries < pages * FLUSH_EVERY as u64 / 4 + 1_024, "{entries} entries");
     disk.restart();
-    agrees(&disk, 5);
+    assert_matches_records(&disk, 5);
 }
 
 #[test]
@@ -270,15 +274,15 @@ fn damaged_or_missing_digests_are_recomputed() {
     let jobs: Vec<_> = (0..200).map(|i| write(i, 1, 2 * i + 2, 3)).collect();
     for table_key in [codec::MARK.to_vec(), codec::log_key(1), codec::page_key((PartitionId(3), FIRST))] {
         let disk = Disk::default();
-        let _ = absorb(disk.ports(&Rules::Work), &jobs);
+        let _ = merge_writes(disk.ports(&FakeResolver::Work), &jobs);
         let value = Bytes::from_static(b"not what was written");
         let change = Change::Put { table: Table::Digests, key: table_key.into(), value };
         disk.apply(vec![change], Durability::Sync).unwrap();
         disk.restart();
-        agrees(&disk, 3);
+        assert_matches_records(&disk, 3);
         // The next start must load the recomputed digests.
         disk.restart();
-        let (_, loaded) = (agrees(&disk, 3), DigestTable::open(&disk, COPIES).unwrap());
+        let (_, loaded) = (assert_matches_records(&disk, 3), DigestTable::open(&disk, COPIES).unwrap());
         assert!(all(&loaded, 3) == all(&disk.recomputed(), 3));
     }
 }
@@ -287,22 +291,22 @@ fn damaged_or_missing_digests_are_recomputed() {
 fn a_recomputation_reports_progress_and_can_be_cancelled() {
     let disk = Disk::default();
     let jobs: Vec<_> = (0..3_000).map(|i| write(i, 1, 2 * i + 2, 3)).collect();
-    let _ = absorb(disk.ports(&Rules::Work), &jobs);
-    let mut heard = Vec::new();
-    let mut watch = |records| {
-        heard.push(records);
+    let _ = merge_writes(disk.ports(&FakeResolver::Work), &jobs);
+    let mut reported = Vec::new();
+    let mut progress = |records| {
+        reported.push(records);
         true
     };
-    assert!(DigestTable::open_watched(&disk, COPIES, &mut watch).unwrap().is_some());
-    assert_eq!(heard, [], "stored digests are not recomputed");
+    assert!(DigestTable::open_with_progress(&disk, COPIES, &mut progress).unwrap().is_some());
+    assert_eq!(reported, [], "stored digests are not recomputed");
     let gone = Change::Delete { table: Table::Digests, key: Bytes::from_static(codec::MARK) };
     disk.apply(vec![gone], Durability::Sync).unwrap();
-    assert!(DigestTable::open_watched(&disk, COPIES, &mut |records| records < 2_048).unwrap().is_none());
-    let mut watch = |records| {
-        heard.push(records);
+    assert!(DigestTable::open_with_progress(&disk, COPIES, &mut |records| records < 2_048).unwrap().is_none());
+    let mut progress = |records| {
+        reported.push(records);
         true
     };
-    let table = DigestTable::open_watched(&disk, COPIES, &mut watch).unwrap().unwrap();
-    assert_eq!(heard, [1_024, 2_048], "a cancelled recomputation starts over");
+    let table = DigestTable::open_with_progress(&disk, COPIES, &mut progress).unwrap().unwrap();
+    assert_eq!(reported, [1_024, 2_048], "a cancelled recomputation starts over");
     assert!(all(&table, 3) == all(&disk.recomputed(), 3));
 }

@@ -3,7 +3,7 @@
 //! The table stores a 128-bit SipHash of each key instead of the key. The hash is keyed with a secret of this process,
 //! so clients can't construct collisions. The chance of an accidental collision is below 2^-95 for each lookup.
 
-use super::{Outline, Row};
+use super::{RecordMeta, Row};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
 use crate::model::time::Hlc;
 use alloc::boxed::Box;
@@ -13,7 +13,7 @@ use hashbrown::HashTable;
 use siphasher::sip128::SipHasher13;
 
 /// Bytes of memory for a typical cached record: its entry, its slot in the hash table, and spare capacity.
-pub const OUTLINE_BYTES: usize = size_of::<Entry>() + 16;
+pub const META_BYTES: usize = size_of::<Entry>() + 16;
 
 /// A keyed 128-bit hash that identifies an engine key in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,16 +49,16 @@ struct Single {
 }
 
 impl Single {
-    fn of(outline: &Outline) -> Option<Self> {
-        let [row] = outline.rows[..] else { return None };
-        if !outline.past.is_empty() || row.past != 0 || (row.tombstone && row.size != 0) {
+    fn of(meta: &RecordMeta) -> Option<Self> {
+        let [row] = meta.rows[..] else { return None };
+        if !meta.superseded.is_empty() || row.superseded != 0 || (row.tombstone && row.size != 0) {
             return None;
         }
         Some(Self {
             counter: row.dot.counter,
             written: row.written,
             value_digest: row.digest,
-            record_digest: outline.digest,
+            record_digest: meta.digest,
             node: row.dot.node.0.try_into().ok()?,
             incarnation: row.dot.incarnation.0.try_into().ok()?,
             epoch: row.epoch.0.try_into().ok()?,
@@ -66,7 +66,7 @@ impl Single {
         })
     }
 
-    fn outline(self) -> Outline {
+    fn meta(self) -> RecordMeta {
         let (node, incarnation) = (NodeId(self.node.into()), Incarnation(self.incarnation.into()));
         let row = Row {
             dot: Dot { node, incarnation, counter: self.counter },
@@ -75,30 +75,30 @@ impl Single {
             digest: self.value_digest,
             size: self.size.get().saturating_sub(2),
             tombstone: self.size.get() == 1,
-            past: 0,
+            superseded: 0,
         };
-        Outline { rows: alloc::vec![row], digest: self.record_digest, ..Outline::default() }
+        RecordMeta { rows: alloc::vec![row], digest: self.record_digest, ..RecordMeta::default() }
     }
 }
 
 #[derive(Debug)]
 enum Packed {
     Single(Single),
-    Other(Box<Outline>),
+    Other(Box<RecordMeta>),
 }
 
 impl Packed {
-    fn of(outline: Outline) -> Self {
-        Single::of(&outline).map_or_else(|| Self::Other(Box::new(outline)), Self::Single)
+    fn of(meta: RecordMeta) -> Self {
+        Single::of(&meta).map_or_else(|| Self::Other(Box::new(meta)), Self::Single)
     }
 
     /// The approximate memory, in bytes, of a cache entry with this metadata.
     fn bytes(&self) -> usize {
         match self {
-            Self::Single(_) => OUTLINE_BYTES,
-            Self::Other(outline) => {
-                let rows = outline.rows.capacity() * size_of::<Row>();
-                OUTLINE_BYTES + size_of::<Outline>() + rows + size_of_val(outline.past.spans())
+            Self::Single(_) => META_BYTES,
+            Self::Other(meta) => {
+                let rows = meta.rows.capacity() * size_of::<Row>();
+                META_BYTES + size_of::<RecordMeta>() + rows + size_of_val(meta.superseded.spans())
             }
         }
     }
@@ -107,13 +107,13 @@ impl Packed {
 #[derive(Debug)]
 struct Entry {
     key: Fingerprint,
-    outline: Packed,
+    meta: Packed,
 }
 
 /// A cache of record metadata with a limit in bytes. It allocates memory on demand, and evicts the oldest entries when
 /// full.
 #[derive(Debug)]
-pub struct OutlineTable {
+pub struct MetaTable {
     entries: Vec<Entry>,
     /// Positions in `entries`.
     index: HashTable<u32>,
@@ -123,7 +123,7 @@ pub struct OutlineTable {
     bytes_max: usize,
 }
 
-impl OutlineTable {
+impl MetaTable {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         let mut table = Self { entries: Vec::new(), index: HashTable::new(), hand: 0, bytes: 0, bytes_max: 0 };
@@ -133,33 +133,33 @@ impl OutlineTable {
 
     /// The metadata of a record, if it is cached.
     #[must_use]
-    pub fn get(&self, key: Fingerprint) -> Option<Outline> {
-        Some(match &self.entries[self.position(key)?].outline {
-            Packed::Single(single) => single.outline(),
-            Packed::Other(outline) => Outline::clone(outline),
+    pub fn get(&self, key: Fingerprint) -> Option<RecordMeta> {
+        Some(match &self.entries[self.position(key)?].meta {
+            Packed::Single(single) => single.meta(),
+            Packed::Other(meta) => RecordMeta::clone(meta),
         })
     }
 
     /// Caches the metadata of a record, and evicts other entries if necessary.
-    pub fn put(&mut self, key: Fingerprint, outline: Outline) {
-        let outline = Packed::of(outline);
-        if outline.bytes() > self.bytes_max {
+    pub fn put(&mut self, key: Fingerprint, meta: RecordMeta) {
+        let meta = Packed::of(meta);
+        if meta.bytes() > self.bytes_max {
             return self.forget(key);
         }
         if let Some(position) = self.position(key) {
-            self.bytes += outline.bytes();
-            self.bytes -= core::mem::replace(&mut self.entries[position].outline, outline).bytes();
+            self.bytes += meta.bytes();
+            self.bytes -= core::mem::replace(&mut self.entries[position].meta, meta).bytes();
             return self.evict_to(self.bytes_max);
         }
-        self.evict_to(self.bytes_max - outline.bytes());
-        self.bytes += outline.bytes();
+        self.evict_to(self.bytes_max - meta.bytes());
+        self.bytes += meta.bytes();
         let Self { entries, index, .. } = self;
         if entries.len() == entries.capacity() {
             // Doubling would leave up to half of the memory unused.
             entries.reserve_exact(entries.len() / 8 + 4);
         }
         index.insert_unique(key.0, entries.len() as u32, |position| entries[*position as usize].key.0);
-        entries.push(Entry { key, outline });
+        entries.push(Entry { key, meta });
     }
 
     pub fn forget(&mut self, key: Fingerprint) {
@@ -174,7 +174,7 @@ impl OutlineTable {
 
     /// Changes the memory limit. Entries that no longer fit are evicted, and their memory is freed.
     pub fn resize(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max.min(OUTLINE_BYTES.saturating_mul(u32::MAX as usize));
+        self.bytes_max = bytes_max.min(META_BYTES.saturating_mul(u32::MAX as usize));
         if self.bytes > self.bytes_max {
             self.evict_to(self.bytes_max);
             let Self { entries, index, .. } = self;
@@ -212,7 +212,7 @@ impl OutlineTable {
 
     fn remove(&mut self, position: usize) {
         let removed = self.entries.swap_remove(position);
-        self.bytes -= removed.outline.bytes();
+        self.bytes -= removed.meta.bytes();
         if let Ok(found) = self.index.find_entry(removed.key.0, |at| *at as usize == position) {
             found.remove();
         }
@@ -235,30 +235,33 @@ mod tests {
         Fingerprint::of(&[7; 16], &number.to_be_bytes())
     }
 
-    fn usual(digest: u64) -> Outline {
+    fn typical(digest: u64) -> RecordMeta {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: digest };
-        let row = Row { dot, written: Hlc(digest), epoch: Epoch(1), digest, size: 100, tombstone: false, past: 0 };
-        Outline { rows: vec![row], digest, ..Outline::default() }
+        let row =
+            Row { dot, written: Hlc(digest), epoch: Epoch(1), digest, size: 100, tombstone: false, superseded: 0 };
+        RecordMeta { rows: vec![row], digest, ..RecordMeta::default() }
     }
 
     /// Generates metadata of all shapes, with numbers at the limits of the packed fields.
-    fn outlines() -> impl Strategy<Value = Outline> {
+    fn any_meta() -> impl Strategy<Value = RecordMeta> {
         let number = || prop_oneof![8 => 0..3u64, 1 => Just(u32::MAX.into()), 1 => Just(1 << 32), 1 => any::<u64>()];
         let size = prop_oneof![0..3u32, u32::MAX - 3..=u32::MAX];
         let row = ([number(), number(), number()], any::<[u64; 3]>(), size, any::<bool>());
         let row = row.prop_map(|([node, incarnation, epoch], [counter, written, digest], size, tombstone)| {
             let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
-            Row { dot, written: Hlc(written), epoch: Epoch(epoch), digest, size, tombstone, past: 0 }
+            Row { dot, written: Hlc(written), epoch: Epoch(epoch), digest, size, tombstone, superseded: 0 }
         });
-        (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(|(rows, past, digest)| {
-            let past = rows.iter().filter(|_| past).map(|row| row.dot).collect();
-            Outline { rows, past, digest }
-        })
+        (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(
+            |(rows, superseded, digest)| {
+                let superseded = rows.iter().filter(|_| superseded).map(|row| row.dot).collect();
+                RecordMeta { rows, superseded, digest }
+            },
+        )
     }
 
     #[derive(Clone, Debug)]
     enum Step {
-        Put(u64, Outline),
+        Put(u64, RecordMeta),
         Forget(u64),
         Resize(usize),
     }
@@ -267,16 +270,16 @@ mod tests {
         /// The table may evict any entry, but a hit always returns the value that was last put.
         #[test]
         fn the_table_is_never_stale_and_never_exceeds_its_limit(steps in prop::collection::vec(prop_oneof![
-            12 => (0..40u64, outlines()).prop_map(|(number, outline)| Step::Put(number, outline)),
+            12 => (0..40u64, any_meta()).prop_map(|(number, meta)| Step::Put(number, meta)),
             3 => (0..40u64).prop_map(Step::Forget),
-            1 => (0..40 * OUTLINE_BYTES).prop_map(Step::Resize),
+            1 => (0..40 * META_BYTES).prop_map(Step::Resize),
         ], 0..150)) {
-            let (mut table, mut model) = (OutlineTable::new(20 * OUTLINE_BYTES), BTreeMap::new());
+            let (mut table, mut model) = (MetaTable::new(20 * META_BYTES), BTreeMap::new());
             for step in steps {
                 match step {
-                    Step::Put(number, outline) => {
-                        table.put(key(number), outline.clone());
-                        model.insert(number, outline);
+                    Step::Put(number, meta) => {
+                        table.put(key(number), meta.clone());
+                        model.insert(number, meta);
                     }
                     Step::Forget(number) => {
                         table.forget(key(number));
@@ -285,9 +288,9 @@ mod tests {
                     Step::Resize(bytes) => table.resize(bytes),
                 }
                 let cached: Vec<_> = (0..40).filter_map(|number| Some((number, table.get(key(number))?))).collect();
-                prop_assert!(cached.iter().all(|(number, outline)| model.get(number) == Some(outline)));
+                prop_assert!(cached.iter().all(|(number, meta)| model.get(number) == Some(meta)));
                 prop_assert_eq!((table.keys(), table.index.len()), (cached.len(), cached.len()));
-                prop_assert_eq!(table.bytes(), table.entries.iter().map(|entry| entry.outline.bytes()).sum::<usize>());
+                prop_assert_eq!(table.bytes(), table.entries.iter().map(|entry| entry.meta.bytes()).sum::<usize>());
                 prop_assert!(table.bytes() <= table.bytes_max);
             }
         }
@@ -295,16 +298,16 @@ mod tests {
 
     #[test]
     fn typical_entries_take_80_bytes_and_stay_until_the_table_is_full() {
-        let mut table = OutlineTable::new(10_000 * 80);
-        (0..10_000).for_each(|number| table.put(key(number), usual(number)));
-        assert!((0..10_000).all(|number| table.get(key(number)) == Some(usual(number))));
+        let mut table = MetaTable::new(10_000 * 80);
+        (0..10_000).for_each(|number| table.put(key(number), typical(number)));
+        assert!((0..10_000).all(|number| table.get(key(number)) == Some(typical(number))));
         assert!(table.entries.capacity() <= 11_250);
     }
 
     #[test]
     fn eviction_keeps_the_newest_entries() {
-        let mut table = OutlineTable::new(8 * OUTLINE_BYTES);
-        (0..100).for_each(|number| table.put(key(number), usual(number)));
+        let mut table = MetaTable::new(8 * META_BYTES);
+        (0..100).for_each(|number| table.put(key(number), typical(number)));
         let cached: Vec<u64> = (0..100).filter(|number| table.get(key(*number)).is_some()).collect();
         assert_eq!(cached, Vec::from_iter(92..100));
     }

@@ -20,31 +20,31 @@ use crate::model::id::{Epoch, Key, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::owner::WriteAsked;
+use crate::node::owner::OwnerWrite;
 use crate::node::{Cause, JobFor, Node, Step};
 use crate::port::{Durability, Resolve, ResolverHash};
 use crate::protocol::event::Effect;
 use crate::protocol::exchange::{Found, SyncAnswer, SyncAsk, Work};
 use crate::protocol::job::{CompareJob, Job};
 use crate::protocol::message::{Message, Tag, WriteOutcome};
-use crate::replica::sync::{End, Session, Tally, Turn};
+use crate::replica::sync::{End, Session, SessionStats, SyncAction};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use demands::Demands;
 use disputes::Disputes;
-use missing::Missing;
-use serve::Served;
+use missing::MissedWrites;
+use serve::ServedRequest;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A partition and another owner of it.
 pub(crate) type Pair = (PartitionId, NodeId);
 
 /// Maximum number of retries of an on-demand comparison that hit its step limit or failed transiently.
-const ROUNDS_MAX: u8 = 64;
+const RETRIES_MAX: u8 = 64;
 
 /// Anti-entropy statistics since this process started, for metrics and for the progress of `mks repair`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct SyncFigures {
+pub struct SyncStats {
     /// On-demand comparisons that are queued or running, one for each pair of (partition, other owner).
     pub demanded: u64,
     /// Comparisons in progress.
@@ -52,7 +52,7 @@ pub struct SyncFigures {
     /// Comparisons that found no difference.
     pub clean: u64,
     /// Comparisons that repaired all differences they found.
-    pub mended: u64,
+    pub repaired: u64,
     /// Comparisons that were refused, timed out or lost their connection. They are retried.
     pub failed: u64,
     /// Failed comparisons that an operator had requested, or that were started because an owner missed writes.
@@ -73,20 +73,20 @@ pub struct SyncFigures {
 #[derive(Debug)]
 struct Running {
     pair: Pair,
-    rest: Rest,
+    remaining: Remaining,
     /// Set if a partition move or tombstone GC started the comparison.
-    mover: Option<Mover>,
+    purpose: Option<Purpose>,
     session: Session,
     /// The number of versions in the last response that this node did not store.
     missed: usize,
-    waits: Waits,
+    waits: WaitingFor,
     /// When the comparison times out if the disk or the other owner has not responded.
     deadline: MonoUs,
 }
 
 /// The state that a comparison carries from one session to the next. Each session covers one [`Age`].
 #[derive(Debug, Default)]
-struct Rest {
+struct Remaining {
     ages: VecDeque<Age>,
     /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
@@ -96,18 +96,18 @@ struct Rest {
 
 /// Why a partition is compared over all its epochs in one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mover {
+pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
-    In,
+    Fetch,
     /// This node hands over its records of the keyspaces with at least this replication factor.
-    Out(u8),
+    HandOver(u8),
     /// This node confirms the partition, so that its GC watermark can advance to this closed epoch.
-    Seal(Epoch),
+    Gc(Epoch),
 }
 
 /// What a comparison waits for.
 #[derive(Debug)]
-enum Waits {
+enum WaitingFor {
     /// This number of local writes, or a local read if zero.
     Disk(usize),
     /// The rate limit, before this request may be sent.
@@ -117,7 +117,7 @@ enum Waits {
 }
 
 /// The due time in [`AntiEntropy::missing`] of a pair that is being compared.
-const UNDER_WAY: MonoUs = MonoUs::MAX;
+const IN_PROGRESS: MonoUs = MonoUs::MAX;
 
 /// The anti-entropy state of this node.
 #[derive(Debug, Default)]
@@ -128,31 +128,32 @@ pub(crate) struct AntiEntropy {
     demands: Demands,
     /// Pairs where an owner missed writes that no hint covers. They are compared first, as soon as the other owner is
     /// reachable, and stay listed until a comparison succeeds.
-    missing: Missing,
+    missing: MissedWrites,
     drifting: BTreeSet<Pair>,
     disputes: Disputes,
     running: BTreeMap<Tag, Running>,
-    served: BTreeMap<Tag, Served>,
+    served: BTreeMap<Tag, ServedRequest>,
     budget: Budget,
     /// When each partition last received a client write.
-    wrote: BTreeMap<PartitionId, MonoUs>,
-    figures: SyncFigures,
+    last_write: BTreeMap<PartitionId, MonoUs>,
+    stats: SyncStats,
 }
 
 impl Node {
     /// Anti-entropy statistics since this process started.
     #[must_use]
-    pub fn sync_figures(&self) -> SyncFigures {
-        let under_way = self.anti_entropy.running.values().filter(|running| running.rest.demanded.is_some()).count();
-        let demanded = (self.anti_entropy.demands.len() + under_way) as u64;
+    pub fn sync_stats(&self) -> SyncStats {
+        let in_progress =
+            self.anti_entropy.running.values().filter(|running| running.remaining.demanded.is_some()).count();
+        let demanded = (self.anti_entropy.demands.len() + in_progress) as u64;
         let (running, drifting) = (self.anti_entropy.running.len() as u64, self.sync_drifting());
-        SyncFigures { demanded, running, drifting, ..self.anti_entropy.figures }
+        SyncStats { demanded, running, drifting, ..self.anti_entropy.stats }
     }
 
     /// Records a client write to a partition. Periodic comparisons skip its current epoch for `sync_quiet_ms`
     /// afterwards.
-    pub(crate) fn sync_noted(&mut self, now: MonoUs, partition: PartitionId) {
-        self.anti_entropy.wrote.insert(partition, now);
+    pub(crate) fn sync_note_write(&mut self, now: MonoUs, partition: PartitionId) {
+        self.anti_entropy.last_write.insert(partition, now);
     }
 
     /// Recomputes the pairs to compare, after the ring or the keyspaces may have changed.
@@ -171,7 +172,7 @@ impl Node {
                 }
             }
         }
-        self.sync_epoch(step);
+        self.sync_abort_stale(step);
         if pairs == self.anti_entropy.pairs {
             return;
         }
@@ -179,7 +180,7 @@ impl Node {
         self.anti_entropy.missing.retain(|pair| pairs.contains_key(pair));
         self.anti_entropy.demands.retain(|pair| pairs.contains_key(pair));
         let of = |partition: PartitionId| (partition, NodeId(0))..=(partition, NodeId(u64::MAX));
-        self.anti_entropy.wrote.retain(|partition, _| pairs.range(of(*partition)).next().is_some());
+        self.anti_entropy.last_write.retain(|partition, _| pairs.range(of(*partition)).next().is_some());
         let known: BTreeSet<Pair> = self.anti_entropy.pairs.keys().copied().collect();
         for pair in pairs.keys().filter(|pair| !known.contains(pair)) {
             // Spread over a period, so that nodes that start together do not compare together.
@@ -191,37 +192,37 @@ impl Node {
 
     /// Aborts the comparisons whose epoch has ended or whose partition's GC watermark has advanced. On-demand
     /// comparisons restart at once; the others are rescheduled.
-    fn sync_epoch(&mut self, step: &mut Step<'_>) {
+    fn sync_abort_stale(&mut self, step: &mut Step<'_>) {
         let epoch = self.state.epoch;
         let old = |(tag, running): (&Tag, &Running)| {
-            let (range, hands_over) = (running.session.range(), matches!(running.mover, Some(Mover::Out(_))));
+            let (range, hands_over) = (running.session.range(), matches!(running.purpose, Some(Purpose::HandOver(_))));
             // A comparison that started before a purge could bring deleted records back.
-            let sealed = range.purged != self.state.sealed(range.partition).epoch && !hands_over;
-            (range.epoch != epoch || sealed).then_some(*tag)
+            let watermark_moved = range.purged != self.state.watermark(range.partition).epoch && !hands_over;
+            (range.epoch != epoch || watermark_moved).then_some(*tag)
         };
         for tag in self.anti_entropy.running.iter().filter_map(old).collect::<Vec<_>>() {
-            self.sync_anew(step, tag);
+            self.sync_restart(step, tag);
         }
     }
 
-    fn sync_anew(&mut self, step: &Step<'_>, tag: Tag) {
-        if let Some(rounds) = self.anti_entropy.running.get(&tag).and_then(|running| running.rest.demanded)
+    fn sync_restart(&mut self, step: &Step<'_>, tag: Tag) {
+        if let Some(retries) = self.anti_entropy.running.get(&tag).and_then(|running| running.remaining.demanded)
             && let Some(running) = self.anti_entropy.running.remove(&tag)
         {
-            self.anti_entropy.demands.push(running.pair, rounds);
+            self.anti_entropy.demands.push(running.pair, retries);
             self.sync_missing_ended(step.now.mono_us, running.pair, false);
         } else {
-            self.sync_ended(step, tag);
+            self.sync_abort(step, tag);
         }
     }
 
     /// Whether a comparison of the pair is in progress.
-    fn is_compared(&self, pair: Pair) -> bool {
+    fn sync_is_running(&self, pair: Pair) -> bool {
         self.anti_entropy.running.values().any(|running| running.pair == pair)
     }
 
     /// Schedules the pair's next periodic comparison one period from now, with jitter.
-    fn sync_later(&mut self, step: &Step<'_>, pair: Pair) {
+    fn sync_reschedule(&mut self, step: &Step<'_>, pair: Pair) {
         let period = self.limits.sync_period_ms * 1_000;
         let after = period - period / 8 + self.serial.random_below(period / 4);
         if self.anti_entropy.pairs.contains_key(&pair) && self.anti_entropy.due.iter().all(|(_, known)| *known != pair)
@@ -232,117 +233,124 @@ impl Node {
 
     fn sync_start(&mut self, step: &mut Step<'_>, pair: Pair, demanded: Option<u8>) {
         // Without one of its plugins, this node's comparison would only report plugin drift.
-        if demanded.is_none() && self.state.keyspaces.values().any(|keyspace| lacks_code(keyspace, step.resolve)) {
-            return self.sync_later(step, pair);
+        if demanded.is_none() && self.state.keyspaces.values().any(|keyspace| lacks_plugin(keyspace, step.resolve)) {
+            return self.sync_reschedule(step, pair);
         }
         let now = step.now.mono_us;
         let quiet = self.limits.sync_quiet_ms * 1_000;
-        let wrote = self.anti_entropy.wrote.get(&pair.0);
+        let last_write = self.anti_entropy.last_write.get(&pair.0);
         let mut ages: VecDeque<Age> = Age::ALL.into();
-        if demanded.is_none() && wrote.is_some_and(|at| at + quiet > now) {
+        if demanded.is_none() && last_write.is_some_and(|at| at + quiet > now) {
             ages.pop_back();
         }
-        self.sync_age(step, pair, Rest { ages, demanded, is_refused: false });
+        self.sync_next_age(step, pair, Remaining { ages, demanded, is_refused: false });
     }
 
-    fn sync_age(&mut self, step: &mut Step<'_>, pair: Pair, mut rest: Rest) {
-        let (Some(age), Some(&copies_min)) = (rest.ages.pop_front(), self.anti_entropy.pairs.get(&pair)) else {
-            self.sync_missing_ended(step.now.mono_us, pair, !rest.is_refused);
-            self.sync_later(step, pair);
+    fn sync_next_age(&mut self, step: &mut Step<'_>, pair: Pair, mut remaining: Remaining) {
+        let (Some(age), Some(&copies_min)) = (remaining.ages.pop_front(), self.anti_entropy.pairs.get(&pair)) else {
+            self.sync_missing_ended(step.now.mono_us, pair, !remaining.is_refused);
+            self.sync_reschedule(step, pair);
             return;
         };
-        let Some(purged) = self.comparable(pair.0) else {
+        let Some(purged) = self.comparable_epoch(pair.0) else {
             self.sync_missing_ended(step.now.mono_us, pair, false);
-            self.sync_later(step, pair);
+            self.sync_reschedule(step, pair);
             return;
         };
         let (epoch, closed) = (self.state.epoch, Epoch(0));
         let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };
-        self.sync_session(step, pair, range, rest, None);
+        self.sync_session(step, pair, range, remaining, None);
     }
 
-    fn sync_session(&mut self, step: &mut Step<'_>, pair: Pair, range: Range, rest: Rest, mover: Option<Mover>) {
-        let tag = self.tag();
+    fn sync_session(
+        &mut self,
+        step: &mut Step<'_>,
+        pair: Pair,
+        range: Range,
+        remaining: Remaining,
+        purpose: Option<Purpose>,
+    ) {
+        let tag = self.next_tag();
         let nonce = self.serial.random_below(u64::MAX);
-        let (code, bits) = (self.code(step.resolve, range.copies_min), self.state.partition_bits);
-        let (session, turn) = Session::new(range, code, nonce, self.limits.sync_steps_max, bits);
-        let session = if matches!(mover, Some(Mover::Out(_))) { session.giving() } else { session };
+        let (plugins_hash, bits) = (self.sync_plugins_hash(step.resolve, range.copies_min), self.state.partition_bits);
+        let (session, turn) = Session::new(range, plugins_hash, nonce, self.limits.sync_steps_max, bits);
+        let session = if matches!(purpose, Some(Purpose::HandOver(_))) { session.push_only() } else { session };
         let deadline = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
-        let (missed, waits) = (0, Waits::Disk(0));
-        self.anti_entropy.running.insert(tag, Running { pair, rest, mover, session, missed, waits, deadline });
-        self.sync_turn(step, tag, turn);
+        let (missed, waits) = (0, WaitingFor::Disk(0));
+        self.anti_entropy.running.insert(tag, Running { pair, remaining, purpose, session, missed, waits, deadline });
+        self.sync_advance(step, tag, turn);
     }
 
     /// Starts to compare all epochs of a partition with one owner, for a move or for tombstone GC. Returns false if the
     /// comparison can't start yet.
-    pub(crate) fn sync_move(&mut self, step: &mut Step<'_>, pair: Pair, mover: Mover) -> bool {
-        let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable(pair.0));
-        let (copies_min, purged, closed) = match mover {
-            Mover::In => (shared, comparable, Epoch(0)),
+    pub(crate) fn sync_start_full(&mut self, step: &mut Step<'_>, pair: Pair, purpose: Purpose) -> bool {
+        let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
+        let (copies_min, purged, closed) = match purpose {
+            Purpose::Fetch => (shared, comparable, Epoch(0)),
             // A handover receives no records, so it can't bring purged records back.
-            Mover::Out(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
-            Mover::Seal(closed) => (shared, comparable, closed),
+            Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
+            Purpose::Gc(closed) => (shared, comparable, closed),
         };
-        let may = copies_min.zip(purged).filter(|_| !self.is_compared(pair) && self.sync_has_room());
+        let may = copies_min.zip(purged).filter(|_| !self.sync_is_running(pair) && self.sync_has_capacity());
         let Some((copies_min, purged)) = may else { return false };
         let (epoch, age) = (self.state.epoch, Age::Any);
         let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };
-        self.sync_session(step, pair, range, Rest::default(), Some(mover));
+        self.sync_session(step, pair, range, Remaining::default(), Some(purpose));
         true
     }
 
     /// Whether another comparison for a move or tombstone GC may start. If more than one session is allowed, one stays
     /// reserved for ordinary anti-entropy.
-    pub(crate) fn sync_has_room(&self) -> bool {
+    pub(crate) fn sync_has_capacity(&self) -> bool {
         let (running, max) = (&self.anti_entropy.running, self.limits.sync_sessions_max);
-        let of_movers = running.values().filter(|running| running.mover.is_some()).count();
-        running.len() < max && of_movers < max.saturating_sub(1).max(1)
+        let with_purpose = running.values().filter(|running| running.purpose.is_some()).count();
+        running.len() < max && with_purpose < max.saturating_sub(1).max(1)
     }
 
-    fn sync_turn(&mut self, step: &mut Step<'_>, tag: Tag, turn: Turn) {
+    fn sync_advance(&mut self, step: &mut Step<'_>, tag: Tag, turn: SyncAction) {
         let Some(running) = self.anti_entropy.running.get_mut(&tag) else { return };
         running.deadline = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
         let range = running.session.range();
         match turn {
-            Turn::Ask(ask) => {
+            SyncAction::Ask(ask) => {
                 if self.anti_entropy.budget.is_ready(step.now.mono_us, self.limits.sync_bytes_per_second) {
-                    self.sync_ask(step, tag, ask);
+                    self.sync_send_request(step, tag, ask);
                 } else {
-                    running.waits = Waits::Budget(ask);
+                    running.waits = WaitingFor::Budget(ask);
                 }
             }
-            Turn::Work(work) => {
-                running.waits = Waits::Disk(0);
-                self.compare(step, tag, work);
+            SyncAction::Work(work) => {
+                running.waits = WaitingFor::Disk(0);
+                self.sync_read(step, tag, work);
             }
-            Turn::Absorb(records) => {
-                running.waits = Waits::Disk(0);
-                let (jobs, missed) = self.sync_absorb(step, tag, range, records);
+            SyncAction::Merge(records) => {
+                running.waits = WaitingFor::Disk(0);
+                let (jobs, missed) = self.sync_merge(step, tag, range, records);
                 match self.anti_entropy.running.get_mut(&tag) {
-                    Some(running) if jobs > 0 => (running.waits, running.missed) = (Waits::Disk(jobs), missed),
+                    Some(running) if jobs > 0 => (running.waits, running.missed) = (WaitingFor::Disk(jobs), missed),
                     Some(running) => {
-                        let turn = running.session.absorbed(missed);
-                        self.sync_turn(step, tag, turn);
+                        let turn = running.session.merged(missed);
+                        self.sync_advance(step, tag, turn);
                     }
                     None => {}
                 }
             }
-            Turn::Done(end) => self.sync_done(step, tag, end),
+            SyncAction::Done(end) => self.sync_done(step, tag, end),
         }
     }
 
-    fn sync_ask(&mut self, step: &mut Step<'_>, tag: Tag, ask: SyncAsk) {
+    fn sync_send_request(&mut self, step: &mut Step<'_>, tag: Tag, ask: SyncAsk) {
         let Some(running) = self.anti_entropy.running.get_mut(&tag) else { return };
         self.anti_entropy.budget.spend(step.now.mono_us, ask.bytes(), self.limits.sync_bytes_per_second);
         running.deadline = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
-        running.waits = Waits::Answer(ask.clone());
+        running.waits = WaitingFor::Answer(ask.clone());
         let peer = running.pair.1;
-        let table = self.tables.of(self.state.epoch);
-        self.send(step, peer, Message::Sync { tag, table, ask });
+        let ring_digest = self.ring_digests.of(self.state.epoch);
+        self.send(step, peer, Message::Sync { tag, ring_digest, ask });
     }
 
-    fn compare(&mut self, step: &mut Step<'_>, tag: Tag, work: Work) {
-        let job = self.job(JobFor::Sync(tag));
+    fn sync_read(&mut self, step: &mut Step<'_>, tag: Tag, work: Work) {
+        let job = self.new_job(JobFor::Sync(tag));
         let bytes_max = self.limits.sync_message_bytes_max;
         step.out.push(Effect::Disk(Job::Compare(CompareJob { job, work, bytes_max })));
     }
@@ -352,31 +360,31 @@ impl Node {
         let Some(running) = self.anti_entropy.running.get_mut(&tag).filter(|running| running.pair.1 == from) else {
             return;
         };
-        if !matches!(running.waits, Waits::Answer(_)) {
+        if !matches!(running.waits, WaitingFor::Answer(_)) {
             return;
         }
-        let Waits::Answer(ask) = core::mem::replace(&mut running.waits, Waits::Disk(0)) else { return };
+        let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else { return };
         self.anti_entropy.budget.spend(step.now.mono_us, answer.bytes(), self.limits.sync_bytes_per_second);
         let turn = running.session.answered(&ask, answer);
-        self.retag(step, tag, turn);
+        self.sync_retag(step, tag, turn);
     }
 
     /// Gives the session a new tag and advances it, so that a late or duplicate response matches no request.
-    fn retag(&mut self, step: &mut Step<'_>, tag: Tag, turn: Turn) {
-        let next = self.tag();
+    fn sync_retag(&mut self, step: &mut Step<'_>, tag: Tag, turn: SyncAction) {
+        let next = self.next_tag();
         if let Some(running) = self.anti_entropy.running.remove(&tag) {
             self.anti_entropy.running.insert(next, running);
         }
-        self.sync_turn(step, next, turn);
+        self.sync_advance(step, next, turn);
     }
 
     /// Handles the result of a disk read for a comparison that this node initiated or serves.
-    pub(crate) fn compared(&mut self, step: &mut Step<'_>, tag: Tag, found: Found) {
+    pub(crate) fn sync_read_done(&mut self, step: &mut Step<'_>, tag: Tag, found: Found) {
         if self.anti_entropy.served.contains_key(&tag) {
             self.serve_found(step, tag, found);
         } else if let Some(running) = self.anti_entropy.running.get_mut(&tag) {
             let turn = running.session.found(found);
-            self.sync_turn(step, tag, turn);
+            self.sync_advance(step, tag, turn);
         }
     }
 
@@ -385,20 +393,20 @@ impl Node {
         if self.anti_entropy.served.contains_key(&tag) {
             self.serve_written(step, tag, outcome);
         } else if let Some(running) = self.anti_entropy.running.get_mut(&tag)
-            && let Waits::Disk(left @ 1..) = &mut running.waits
+            && let WaitingFor::Disk(left @ 1..) = &mut running.waits
         {
-            running.missed += usize::from(!outcome.is_held());
+            running.missed += usize::from(!outcome.is_stored());
             *left -= 1;
             if *left == 0 {
-                let turn = running.session.absorbed(core::mem::take(&mut running.missed));
-                self.sync_turn(step, tag, turn);
+                let turn = running.session.merged(core::mem::take(&mut running.missed));
+                self.sync_advance(step, tag, turn);
             }
         }
     }
 
     /// Submits received records to the writer thread. Returns the number of write jobs, and the number of versions
     /// skipped because this node may not store them.
-    fn sync_absorb(
+    fn sync_merge(
         &mut self,
         step: &mut Step<'_>,
         tag: Tag,
@@ -415,7 +423,7 @@ impl Node {
                 continue;
             };
             // Only installed plugins are checked for disputes: built-in resolvers are tested with each release.
-            if policy.role.settles() && self.state.plugins.contains_key(&policy.resolver) {
+            if policy.role.resolves_on_write() && self.state.plugins.contains_key(&policy.resolver) {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
             }
@@ -423,25 +431,25 @@ impl Node {
             // deletes it.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
             let replaces = self.scrub.distrusts(place);
-            let (versions, past) = record.into_parts();
+            let (versions, superseded) = record.into_parts();
             let all = versions.len();
-            let may_be = |v: &Version| v.epoch <= self.state.epoch && v.written <= Hlc::LAST;
-            let taken: Vec<Version> = versions.into_iter().filter(may_be).collect();
+            let is_valid = |v: &Version| v.epoch <= self.state.epoch && v.written <= Hlc::LAST;
+            let taken: Vec<Version> = versions.into_iter().filter(is_valid).collect();
             left_out += all - taken.len();
             jobs += taken.len();
             let mut beside = Vec::new();
             for version in taken {
                 let (key, dot) = (key.clone(), version.dot);
-                let plain = WriteAsked::plain(key, version, Context::default(), false, durability);
+                let plain = OwnerWrite::plain(key, version, Context::default(), false, durability);
                 // Only the last write carries the superseded dots: old versions must stay until all their replacements
                 // are stored.
-                let asked = if beside.len() + 1 == all && !past.is_empty() {
-                    WriteAsked { replaces, past: past.clone(), beside: beside.clone(), ..plain }
+                let asked = if beside.len() + 1 == all && !superseded.is_empty() {
+                    OwnerWrite { replaces, superseded: superseded.clone(), required_dots: beside.clone(), ..plain }
                 } else {
-                    WriteAsked { replaces, ..plain }
+                    OwnerWrite { replaces, ..plain }
                 };
                 beside.push(dot);
-                self.write_here(step, JobFor::Sync(tag), asked, policy);
+                self.write_local(step, JobFor::Sync(tag), asked, policy);
             }
         }
         (jobs, left_out)
@@ -449,79 +457,85 @@ impl Node {
 
     fn sync_done(&mut self, step: &mut Step<'_>, tag: Tag, end: End) {
         let Some(mut running) = self.anti_entropy.running.remove(&tag) else { return };
-        let (tally, figures) = (running.session.tally(), &mut self.anti_entropy.figures);
-        figures.bytes += tally.bytes;
-        figures.records_sent += tally.sent;
-        figures.records_received += tally.received;
-        self.figures.repairs[Cause::Sync as usize] += tally.sent + tally.received;
-        let is_demanded = running.rest.demanded.is_some();
-        let comes_again = running.mover.is_some() || matches!(running.rest.demanded, Some(1..));
+        let (tally, stats) = (running.session.stats(), &mut self.anti_entropy.stats);
+        stats.bytes += tally.bytes;
+        stats.records_sent += tally.sent;
+        stats.records_received += tally.received;
+        self.stats.repairs[Cause::Sync as usize] += tally.sent + tally.received;
+        let is_demanded = running.remaining.demanded.is_some();
+        let comes_again = running.purpose.is_some() || matches!(running.remaining.demanded, Some(1..));
         match end {
-            End::Clean => figures.clean += 1,
-            End::Mended => figures.mended += 1,
-            End::PluginDrift => figures.plugin_drift += 1,
-            end if end.passes() && comes_again => {}
-            End::Partial | End::Cut | End::Refused(_) | End::Unready | End::Nonsense => {
-                figures.failed += 1;
-                figures.given_up += u64::from(is_demanded);
+            End::Clean => stats.clean += 1,
+            End::Repaired => stats.repaired += 1,
+            End::PluginDrift => stats.plugin_drift += 1,
+            end if end.is_transient() && comes_again => {}
+            End::Partial | End::StepLimit | End::Refused(_) | End::Unready | End::InvalidAnswer => {
+                stats.failed += 1;
+                stats.given_up += u64::from(is_demanded);
             }
         }
-        self.sync_drifts(running.pair, end);
-        if let Some(mover) = running.mover {
-            self.mover_compared(step, running.pair, mover, (Some(end), tally));
+        self.sync_note_drift(running.pair, end);
+        if let Some(purpose) = running.purpose {
+            self.sync_report_end(step, running.pair, purpose, (Some(end), tally));
             return;
         }
-        running.rest.is_refused |= !running.session.is_taken();
-        let is_whole = running.rest.demanded.is_some() && running.rest.ages.is_empty();
+        running.remaining.is_refused |= !running.session.stored_all();
+        let is_whole = running.remaining.demanded.is_some() && running.remaining.ages.is_empty();
         // If the disk rejected some versions, scrub keeps distrusting the partition and has it compared again.
-        if matches!(end, End::Clean | End::Mended) && is_whole && !running.rest.is_refused {
+        if matches!(end, End::Clean | End::Repaired) && is_whole && !running.remaining.is_refused {
             let (partition, owner) = running.pair;
             self.scrub_compared(step, partition, owner);
         }
-        match (end, running.rest.demanded) {
-            (End::Clean | End::Mended, _) => self.sync_age(step, running.pair, running.rest),
-            (end, Some(rounds @ 1..)) if end.passes() => {
+        match (end, running.remaining.demanded) {
+            (End::Clean | End::Repaired, _) => self.sync_next_age(step, running.pair, running.remaining),
+            (end, Some(retries @ 1..)) if end.is_transient() => {
                 match end {
-                    End::Cut => self.anti_entropy.demands.push(running.pair, rounds - 1),
-                    _ => self.anti_entropy.demands.postpone(step.now.mono_us, running.pair, rounds - 1),
+                    End::StepLimit => self.anti_entropy.demands.push(running.pair, retries - 1),
+                    _ => self.anti_entropy.demands.postpone(step.now.mono_us, running.pair, retries - 1),
                 }
-                self.sync_later(step, running.pair);
+                self.sync_reschedule(step, running.pair);
             }
             _ => {
                 self.sync_missing_ended(step.now.mono_us, running.pair, false);
-                self.sync_later(step, running.pair);
+                self.sync_reschedule(step, running.pair);
             }
         }
     }
 
     /// Ends a comparison that timed out or lost its connection.
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
-        let Some(Running { pair, rest, .. }) = self.anti_entropy.running.get(&tag) else { return };
-        match rest.demanded {
+        let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
+        match remaining.demanded {
             // A timeout takes longer than a refusal, so it uses up more retries.
-            Some(rounds @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, rounds / 4),
-            Some(0) => self.anti_entropy.figures.given_up += 1,
+            Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
+            Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
         }
-        self.anti_entropy.figures.failed += u64::from(!matches!(rest.demanded, Some(1..)));
-        self.sync_ended(step, tag);
+        self.anti_entropy.stats.failed += u64::from(!matches!(remaining.demanded, Some(1..)));
+        self.sync_abort(step, tag);
     }
 
-    fn sync_ended(&mut self, step: &Step<'_>, tag: Tag) {
+    fn sync_abort(&mut self, step: &Step<'_>, tag: Tag) {
         if let Some(running) = self.anti_entropy.running.remove(&tag) {
-            if let Some(mover) = running.mover {
-                self.mover_compared(step, running.pair, mover, (None, running.session.tally()));
+            if let Some(purpose) = running.purpose {
+                self.sync_report_end(step, running.pair, purpose, (None, running.session.stats()));
                 return;
             }
             self.sync_missing_ended(step.now.mono_us, running.pair, false);
-            self.sync_later(step, running.pair);
+            self.sync_reschedule(step, running.pair);
         }
     }
 
-    fn mover_compared(&mut self, step: &Step<'_>, pair: Pair, mover: Mover, (end, tally): (Option<End>, Tally)) {
-        match mover {
-            Mover::In | Mover::Out(_) => self.move_compared(step, pair, mover, end, tally),
-            Mover::Seal(_) => self.seal_compared(step, pair, end),
+    fn sync_report_end(
+        &mut self,
+        step: &Step<'_>,
+        pair: Pair,
+        purpose: Purpose,
+        (end, tally): (Option<End>, SessionStats),
+    ) {
+        match purpose {
+            Purpose::Fetch | Purpose::HandOver(_) => self.move_compared(step, pair, purpose, end, tally),
+            Purpose::Gc(_) => self.gc_compared(step, pair, end),
         }
     }
 
@@ -530,12 +544,12 @@ impl Node {
     ///
     /// Keyspaces without data in the partition count too. Both owners are in the same epoch and have the same
     /// definitions, so no record count for each keyspace is needed.
-    fn code(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
+    fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
             let resolver = keyspace.policy().resolver;
             let hash =
-                if lacks_code(keyspace, resolve) { xxh3_64_with_seed(&self.me.0.to_le_bytes(), hash) } else { hash };
+                if lacks_plugin(keyspace, resolve) { xxh3_64_with_seed(&self.me.0.to_le_bytes(), hash) } else { hash };
             xxh3_64_with_seed(&resolver.0, hash ^ u64::from(id.0))
         })
     }
@@ -550,7 +564,7 @@ impl Node {
 
 /// Whether this node lacks the plugin that resolves a keyspace's conflicts on write. Data types and resolvers that
 /// merge on read don't count, as they never change a stored record by themselves.
-fn lacks_code(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
+fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
-    keyspace.role.settles() && resolver != ResolverHash::NOBODY && !resolve.has(resolver)
+    keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)
 }

@@ -7,7 +7,7 @@ use crate::model::time::MonoUs;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
     /// When the bucket will be full again.
-    paid_at: MonoUs,
+    full_at: MonoUs,
 }
 
 /// The capacity of the token bucket, as time at the configured rate.
@@ -21,13 +21,13 @@ impl Budget {
 
     /// When the rate (bytes per second) allows the next request. Never, if the rate is zero.
     pub(crate) fn ready_at(self, rate: u64) -> MonoUs {
-        if rate == 0 { MonoUs::MAX } else { self.paid_at.saturating_sub(BURST_US) }
+        if rate == 0 { MonoUs::MAX } else { self.full_at.saturating_sub(BURST_US) }
     }
 
     /// Charges bytes that were sent, received or read.
     pub(crate) fn spend(&mut self, now: MonoUs, bytes: usize, rate: u64) {
         let us = (bytes as u64).saturating_mul(1_000_000) / rate.max(1);
-        self.paid_at = self.paid_at.max(now).saturating_add(us);
+        self.full_at = self.full_at.max(now).saturating_add(us);
     }
 }
 

@@ -8,16 +8,16 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
-use super::anti_entropy::{Mover, Pair};
+use super::anti_entropy::{Pair, Purpose};
 use crate::cluster::Entry;
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::MonoUs;
-use crate::node::{JobFor, Node, SOON, Step};
+use crate::node::{JobFor, Node, SHORT_RETRY_DIVISOR, Step};
 use crate::protocol::event::Effect;
 use crate::protocol::exchange::SyncRefused;
-use crate::protocol::job::{Job, JobId, MoveJob, MoveOutcome, MoveWork, Narrow};
+use crate::protocol::job::{Job, JobId, KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
 use crate::replica::moves::{MoveError, Moving, Phase, Way};
-use crate::replica::sync::{End, Tally};
+use crate::replica::sync::{End, SessionStats};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use leave::Kept;
@@ -42,7 +42,7 @@ impl Progress {
 
 /// A partition that this node gains.
 #[derive(Debug)]
-struct In {
+struct Incoming {
     progress: Progress,
     /// The old owners that this node has compared the partition with during the current change.
     compared: BTreeSet<NodeId>,
@@ -50,24 +50,24 @@ struct In {
 
 /// A partition in which this node stores records that it does not own.
 #[derive(Debug)]
-struct Out {
+struct Outgoing {
     progress: Progress,
     /// For each replication factor: the owners that have received all local records of such keyspaces.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
     /// The handover waits for all jobs up to this one, as they may include writes that this node accepted as an owner.
-    since: JobId,
+    barrier: JobId,
     /// The records stay on disk until this time, although they were handed over.
     kept_until: Option<MonoUs>,
     /// The keyspaces that the drop is limited to; `None`: the whole partition.
-    only: Option<Narrow>,
+    only: Option<KeyspaceFilter>,
     /// The last job that was submitted before the drop started.
-    begun: JobId,
+    drop_barrier: JobId,
 }
 
-impl Out {
+impl Outgoing {
     fn new(now: MonoUs) -> Self {
         let (progress, copies) = (Progress::new(now), BTreeMap::new());
-        Self { progress, copies, since: JobId(0), kept_until: None, only: None, begun: JobId(0) }
+        Self { progress, copies, barrier: JobId(0), kept_until: None, only: None, drop_barrier: JobId(0) }
     }
 }
 
@@ -75,13 +75,13 @@ impl Out {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Survey {
     Due(MonoUs),
-    Asked,
+    Running,
     Known,
 }
 
 /// The purpose of a disk job.
 #[derive(Clone, Copy, Debug)]
-enum For {
+enum JobPurpose {
     Survey,
     Flush {
         change: u64,
@@ -90,7 +90,7 @@ enum For {
     /// A flush that makes it durable that this node has reached this epoch.
     Epoch(Epoch),
     Drop(PartitionId),
-    Room,
+    CheckSpace,
     Sweep,
 }
 
@@ -107,22 +107,22 @@ pub(crate) struct Moves {
     durable: Epoch,
     flushing: bool,
     /// The last job submitted before the latest change began or ended. No later job is a write accepted before that.
-    before: JobId,
+    change_barrier: JobId,
     /// This node's partitions in the current or next ring, each with the lowest replication factor that makes it an
     /// owner.
-    mine: BTreeMap<PartitionId, u8>,
+    owned: BTreeMap<PartitionId, u8>,
     /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
-    ins: BTreeMap<PartitionId, In>,
-    outs: BTreeMap<PartitionId, Out>,
+    ins: BTreeMap<PartitionId, Incoming>,
+    outs: BTreeMap<PartitionId, Outgoing>,
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
     /// The last job submitted before this node last lost ownership of data. The survey waits for it, to see all writes.
-    lost: JobId,
-    jobs: BTreeMap<JobId, For>,
+    loss_barrier: JobId,
+    jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next proposal to the epoch log.
-    ask_at: MonoUs,
+    propose_at: MonoUs,
 }
 
 impl Default for Moves {
@@ -133,25 +133,25 @@ impl Default for Moves {
             unreported_drop: None,
             durable: Epoch(0),
             flushing: false,
-            before: JobId(0),
-            mine: BTreeMap::new(),
+            change_barrier: JobId(0),
+            owned: BTreeMap::new(),
             copies: BTreeMap::new(),
             ins: BTreeMap::new(),
             outs: BTreeMap::new(),
             kept: Kept::default(),
             sweep: Sweep::default(),
             survey: Survey::Due(0),
-            lost: JobId(0),
+            loss_barrier: JobId(0),
             jobs: BTreeMap::new(),
-            ask_at: 0,
+            propose_at: 0,
         }
     }
 }
 
 impl Moves {
     /// The partitions that this node owns in the current or the next ring.
-    pub(crate) fn holds(&self) -> Vec<PartitionId> {
-        self.mine.keys().copied().collect()
+    pub(crate) fn owned_partitions(&self) -> Vec<PartitionId> {
+        self.owned.keys().copied().collect()
     }
 }
 
@@ -165,7 +165,7 @@ impl Node {
             Moving { partition, way, phase, compared, needed, records, bytes, error }
         };
         let ins = self.moves.ins.iter().map(|(partition, one)| {
-            let groups = self.sources(*partition).into_iter();
+            let groups = self.moves_sources(*partition).into_iter();
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
@@ -175,7 +175,7 @@ impl Node {
         });
         let outs = self.moves.outs.iter().map(|(partition, one)| {
             let of = |(copies, given): (&u8, &BTreeSet<NodeId>)| {
-                let (owners, needed) = self.heirs(*partition, *copies);
+                let (owners, needed) = self.moves_targets(*partition, *copies);
                 (owners.iter().filter(|owner| given.contains(owner)).count(), needed)
             };
             let worst = one.copies.iter().map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done));
@@ -190,13 +190,13 @@ impl Node {
     }
 
     /// Whether all writes have finished that this node accepted before the current change began.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.jobs.oldest().is_none_or(|job| job > self.moves.before)
+    pub(crate) fn moves_is_drained(&self) -> bool {
+        self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
 
     /// The old owners to fetch a partition from, in one group for each replication factor. Each group comes with the
     /// number of owners needed to intersect every write quorum.
-    fn sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
+    fn moves_sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
             if self.state.gains(self.me, partition, *id) {
@@ -216,9 +216,9 @@ impl Node {
     }
 
     /// The partition's owners at replication factor `copies`, and how many must have the local records before the drop.
-    fn heirs(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
-        let of_so_many = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
-        let w = of_so_many.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
+    fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
+        let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
+        let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
         (self.state.owners(partition, copies).to_vec(), usize::from(w.unwrap_or(0)))
     }
 
@@ -228,10 +228,10 @@ impl Node {
         let change = self.state.change.as_ref().map_or(0, |change| change.id);
         let closing = self.state.change.as_ref().and_then(|change| change.closing);
         if (change, closing) != (self.moves.change, self.moves.closing) {
-            (self.moves.closing, self.moves.ask_at) = (closing, now);
+            (self.moves.closing, self.moves.propose_at) = (closing, now);
         }
         if change != self.moves.change {
-            (self.moves.change, self.moves.before) = (change, self.serial.last_job());
+            (self.moves.change, self.moves.change_barrier) = (change, self.serial.last_job());
             self.moves.ins.clear();
         }
         let state = &self.state;
@@ -242,25 +242,25 @@ impl Node {
         };
         self.moves.ins.retain(|partition, _| gains(partition));
         for partition in state.partitions().filter(gains) {
-            let fresh = || In { progress: Progress::new(now), compared: BTreeSet::new() };
+            let fresh = || Incoming { progress: Progress::new(now), compared: BTreeSet::new() };
             self.moves.ins.entry(partition).or_insert_with(fresh);
         }
-        let mine: BTreeMap<PartitionId, u8> =
+        let owned: BTreeMap<PartitionId, u8> =
             state.partitions().filter_map(|p| state.copies_at(self.me, p).map(|copies| (p, copies))).collect();
-        let less = |(partition, copies): (&PartitionId, &u8)| mine.get(partition).is_none_or(|now| now > copies);
-        if self.moves.mine.iter().any(less) {
-            self.moves.lost = self.serial.last_job();
+        let less = |(partition, copies): (&PartitionId, &u8)| owned.get(partition).is_none_or(|now| now > copies);
+        if self.moves.owned.iter().any(less) {
+            self.moves.loss_barrier = self.serial.last_job();
             self.moves.survey = Survey::Due(now);
         }
-        self.moves.mine = mine;
-        self.recopied(now);
+        self.moves.owned = owned;
+        self.moves_update_copies(now);
         // Keep the records that this node owns again, unless their drop has started.
-        let Moves { mine, outs, kept, .. } = &mut self.moves;
-        let is_left = |partition: &PartitionId, out: &mut Out| {
+        let Moves { owned, outs, kept, .. } = &mut self.moves;
+        let is_left = |partition: &PartitionId, out: &mut Outgoing| {
             if out.progress.phase == Phase::Dropping {
                 return true;
             }
-            out.copies.retain(|copies, _| mine.get(partition).is_none_or(|least| least > copies));
+            out.copies.retain(|copies, _| owned.get(partition).is_none_or(|least| least > copies));
             !out.copies.is_empty()
         };
         outs.retain(is_left);
@@ -270,16 +270,16 @@ impl Node {
     }
 
     /// Restarts the survey and the handovers if a keyspace's replication factor has changed, and with it the owners.
-    /// Running drops continue: [`Narrow`] limits them to keyspaces that were handed over.
-    fn recopied(&mut self, now: MonoUs) {
+    /// Running drops continue: [`KeyspaceFilter`] limits them to keyspaces that were handed over.
+    fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
         let differs = |(id, before): (&KeyspaceId, &u8)| copies.get(id).is_some_and(|now| now != before);
         if moves.copies.iter().any(differs) {
             moves.outs.retain(|_, out| out.progress.phase == Phase::Dropping);
             moves.kept = Kept::default();
-            moves.jobs.retain(|_, whose| !matches!(whose, For::Survey));
-            (moves.lost, moves.survey) = (self.serial.last_job(), Survey::Due(now));
+            moves.jobs.retain(|_, purpose| !matches!(purpose, JobPurpose::Survey));
+            (moves.loss_barrier, moves.survey) = (self.serial.last_job(), Survey::Due(now));
         }
         moves.copies = copies;
     }
@@ -292,11 +292,11 @@ impl Node {
         let moves = &self.moves;
         let survey = if let Survey::Due(at) = moves.survey { Some(at) } else { None };
         let survey = survey.filter(|_| self.state.ring.is_some());
-        let ask = (self.epoch_to_flush().is_some() || self.entries_due().next().is_some()).then_some(moves.ask_at);
+        let ask = (self.epoch_to_flush().is_some() || self.entries_due().next().is_some()).then_some(moves.propose_at);
         let waits = |progress: &Progress| (progress.phase == Phase::Waiting).then_some(progress.at);
         let ins = moves.ins.values().filter_map(|one| waits(&one.progress));
         let outs = moves.outs.values().filter_map(|one| waits(&one.progress));
-        let next = ins.chain(outs).min().filter(|_| self.sync_has_room());
+        let next = ins.chain(outs).min().filter(|_| self.sync_has_capacity());
         survey.into_iter().chain(ask).chain(next).chain(moves.kept.wake()).chain(moves.sweep.wake()).min()
     }
 
@@ -307,37 +307,37 @@ impl Node {
             return;
         }
         if matches!(self.moves.survey, Survey::Due(at) if at <= now) {
-            if self.jobs.oldest().is_some_and(|job| job <= self.moves.lost) {
-                self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000 / SOON);
+            if self.jobs.oldest().is_some_and(|job| job <= self.moves.loss_barrier) {
+                self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             } else {
-                self.moves.survey = Survey::Asked;
-                self.move_job(step, For::Survey, MoveWork::Survey);
+                self.moves.survey = Survey::Running;
+                self.move_job(step, JobPurpose::Survey, MoveWork::Survey);
             }
         }
-        if self.moves.ask_at <= now {
+        if self.moves.propose_at <= now {
             self.report(step);
         }
         let due = |progress: &Progress| progress.phase == Phase::Waiting && progress.at <= now;
         let ins = self.moves.ins.iter().filter(|(_, one)| due(&one.progress)).map(|(partition, _)| *partition);
         for partition in ins.collect::<Vec<_>>() {
-            if self.sync_has_room() {
+            if self.sync_has_capacity() {
                 self.fetch(step, partition);
             }
         }
         let outs = self.moves.outs.iter().filter(|(_, one)| due(&one.progress)).map(|(partition, _)| *partition);
         for partition in outs.collect::<Vec<_>>() {
-            if self.sync_has_room() {
+            if self.sync_has_capacity() {
                 self.hand_over(step, partition);
             }
         }
-        self.look_for_room(step);
+        self.moves_check_space(step);
         self.drop_due(step);
         self.sweep_tick(step);
     }
 
-    fn move_job(&mut self, step: &mut Step<'_>, whose: For, work: MoveWork) {
-        let job = self.job(JobFor::Move);
-        self.moves.jobs.insert(job, whose);
+    fn move_job(&mut self, step: &mut Step<'_>, purpose: JobPurpose, work: MoveWork) {
+        let job = self.new_job(JobFor::Move);
+        self.moves.jobs.insert(job, purpose);
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
@@ -350,10 +350,10 @@ impl Node {
     fn report(&mut self, step: &mut Step<'_>) {
         if let Some(epoch) = self.epoch_to_flush() {
             self.moves.flushing = true;
-            self.move_job(step, For::Epoch(epoch), MoveWork::Flush);
+            self.move_job(step, JobPurpose::Epoch(epoch), MoveWork::Flush);
         }
         for entry in self.entries_due() {
-            self.moves.ask_at = step.now.mono_us + self.limits.move_retry_ms * 1_000;
+            self.moves.propose_at = step.now.mono_us + self.limits.move_retry_ms * 1_000;
             step.out.push(Effect::Propose { entry });
         }
     }
@@ -377,22 +377,22 @@ impl Node {
             let partitions: Vec<PartitionId> = held.map(|(partition, _)| *partition).collect();
             return (!partitions.is_empty()).then_some(Entry::Hold { change: change.id, node: me, partitions });
         }
-        let leaves = self.is_going() && moves.has_given();
+        let leaves = self.is_departing() && moves.has_handed_over();
         // A leaving node delivers its hints first. For an unreachable owner, only hints that counted in a quorum block
         // it.
-        let owes = self.hints().any(|(owner, owed)| owed.counted > 0 || self.is_linked(owner));
-        (leaves && !owes).then_some(Entry::Left { node: me })
+        let has_hints = self.hints().any(|(owner, pending)| pending.counted > 0 || self.is_linked(owner));
+        (leaves && !has_hints).then_some(Entry::Left { node: me })
     }
 
     /// Compares an incoming partition with the next old owner. After enough comparisons, flushes the fetched records.
     fn fetch(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
-        let Some(one) = self.moves.ins.get(&partition).filter(|_| !self.moves.drops(partition, 0)) else {
-            self.put_off(now, partition, Way::In, None);
+        let Some(one) = self.moves.ins.get(&partition).filter(|_| !self.moves.is_dropping(partition, 0)) else {
+            self.moves_postpone(now, partition, Way::In, None);
             return;
         };
         let mut missing = Vec::new();
-        for (owners, needed) in self.sources(partition) {
+        for (owners, needed) in self.moves_sources(partition) {
             let (done, open): (Vec<NodeId>, Vec<NodeId>) = owners.iter().partition(|o| one.compared.contains(o));
             if done.len() < needed {
                 missing.extend(open);
@@ -400,41 +400,41 @@ impl Node {
         }
         if missing.is_empty() {
             self.advance(Way::In, partition, Phase::Flushing);
-            self.move_job(step, For::Flush { change: self.moves.change, partition }, MoveWork::Flush);
+            self.move_job(step, JobPurpose::Flush { change: self.moves.change, partition }, MoveWork::Flush);
             return;
         }
         // Rotate the candidates, so that one failing owner does not block the fetch: any of them will do.
-        let turn = self.serial.last() as usize % missing.len();
-        missing.rotate_left(turn);
-        self.compare_with(step, partition, missing, Mover::In);
+        let offset = self.serial.last() as usize % missing.len();
+        missing.rotate_left(offset);
+        self.compare_with(step, partition, missing, Purpose::Fetch);
     }
 
     /// Sends an outgoing partition to the next owner. Once enough owners have it, its retention period starts.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();
-        if first_job.is_some_and(|job| job <= one.since) {
+        if first_job.is_some_and(|job| job <= one.barrier) {
             // A write that this node accepted as an owner may not be on disk yet.
-            self.put_off(step.now.mono_us, partition, Way::Out, None);
+            self.moves_postpone(step.now.mono_us, partition, Way::Out, None);
             return;
         }
-        match self.lacking(partition) {
+        match self.moves_pending_targets(partition) {
             Some((copies, mut open)) => {
-                let turn = self.serial.last() as usize % open.len().max(1);
-                open.rotate_left(turn);
-                self.compare_with(step, partition, open, Mover::Out(copies));
+                let offset = self.serial.last() as usize % open.len().max(1);
+                open.rotate_left(offset);
+                self.compare_with(step, partition, open, Purpose::HandOver(copies));
             }
-            None => self.given(step, partition),
+            None => self.moves_retain(step, partition),
         }
     }
 
-    fn compare_with(&mut self, step: &mut Step<'_>, partition: PartitionId, nodes: Vec<NodeId>, mover: Mover) {
+    fn compare_with(&mut self, step: &mut Step<'_>, partition: PartitionId, nodes: Vec<NodeId>, purpose: Purpose) {
         let now = step.now.mono_us;
-        let way = if mover == Mover::In { Way::In } else { Way::Out };
+        let way = if purpose == Purpose::Fetch { Way::In } else { Way::Out };
         let there = nodes.iter().copied().find(|node| self.is_linked(*node));
         let Some(node) = there else {
             let error = nodes.first().map(|node| MoveError::Unreachable(*node));
-            self.put_off(now, partition, way, error);
+            self.moves_postpone(now, partition, way, error);
             return;
         };
         self.advance(way, partition, Phase::Comparing(node));
@@ -442,10 +442,10 @@ impl Node {
             // An owner is reachable, so an earlier `Unreachable` error is out of date.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
-        if !self.sync_move(step, (partition, node), mover) {
+        if !self.sync_start_full(step, (partition, node), purpose) {
             // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
             self.advance(way, partition, Phase::Waiting);
-            self.put_off(now, partition, way, None);
+            self.moves_postpone(now, partition, way, None);
         }
     }
 
@@ -463,8 +463,8 @@ impl Node {
     }
 
     /// Retries a partition's move later: after `move_retry_ms` if there is an error, otherwise sooner.
-    fn put_off(&mut self, now: MonoUs, partition: PartitionId, way: Way, error: Option<MoveError>) {
-        let pause = self.limits.move_retry_ms * 1_000 / if error.is_some() { 1 } else { SOON };
+    fn moves_postpone(&mut self, now: MonoUs, partition: PartitionId, way: Way, error: Option<MoveError>) {
+        let pause = self.limits.move_retry_ms * 1_000 / if error.is_some() { 1 } else { SHORT_RETRY_DIVISOR };
         if let Some(progress) = self.progress(way, partition) {
             progress.phase = Phase::Waiting;
             progress.at = now + pause;
@@ -477,12 +477,12 @@ impl Node {
         &mut self,
         step: &Step<'_>,
         (partition, node): Pair,
-        mover: Mover,
+        purpose: Purpose,
         end: Option<End>,
-        tally: Tally,
+        tally: SessionStats,
     ) {
         let now = step.now.mono_us;
-        let way = if mover == Mover::In { Way::In } else { Way::Out };
+        let way = if purpose == Purpose::Fetch { Way::In } else { Way::Out };
         // The comparison may belong to a change that has ended.
         let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
             return;
@@ -490,80 +490,81 @@ impl Node {
         progress.bytes += tally.bytes;
         progress.records += if way == Way::In { tally.received } else { tally.sent };
         let error = match end {
-            Some(End::Clean | End::Mended) => {
+            Some(End::Clean | End::Repaired) => {
                 (progress.phase, progress.at, progress.error) = (Phase::Waiting, now, None);
-                match mover {
-                    Mover::In => {
+                match purpose {
+                    Purpose::Fetch => {
                         if let Some(one) = self.moves.ins.get_mut(&partition) {
                             one.compared.insert(node);
                         }
                     }
                     // An owner at one replication factor is also an owner at every higher one.
-                    Mover::Out(copies) => {
+                    Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
                         }
                     }
-                    Mover::Seal(_) => {}
+                    Purpose::Gc(_) => {}
                 }
                 None
             }
-            None | Some(End::Cut | End::Refused(SyncRefused::OtherEpoch(_) | SyncRefused::Busy)) => {
-                self.put_off(now, partition, way, None);
+            None | Some(End::StepLimit | End::Refused(SyncRefused::OtherEpoch(_) | SyncRefused::Busy)) => {
+                self.moves_postpone(now, partition, way, None);
                 None
             }
             Some(End::Partial) => Some(MoveError::Partial(node)),
             Some(End::PluginDrift) => Some(MoveError::PluginDrift(node)),
             Some(End::Unready) => Some(MoveError::Store),
-            Some(End::Refused(_) | End::Nonsense) => Some(MoveError::Failed(node)),
+            Some(End::Refused(_) | End::InvalidAnswer) => Some(MoveError::Failed(node)),
         };
         if error.is_some() {
-            self.put_off(now, partition, way, error);
+            self.moves_postpone(now, partition, way, error);
         }
     }
 
     /// Handles the outcome of a move's disk job.
-    pub(crate) fn moved(&mut self, step: &mut Step<'_>, job: JobId, outcome: MoveOutcome) {
-        let Some(whose) = self.moves.jobs.remove(&job) else { return };
+    pub(crate) fn moves_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: MoveOutcome) {
+        let Some(purpose) = self.moves.jobs.remove(&job) else { return };
         let now = step.now.mono_us;
-        match (whose, outcome) {
-            (For::Survey, MoveOutcome::Surveyed(held)) => {
+        match (purpose, outcome) {
+            (JobPurpose::Survey, MoveOutcome::Surveyed(held)) => {
                 // If another survey became due while this one ran, it stays due.
-                if self.moves.survey == Survey::Asked {
+                if self.moves.survey == Survey::Running {
                     self.moves.survey = Survey::Known;
                 }
                 self.surveyed(now, held);
             }
-            (For::Survey, _) => self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000),
-            (For::Flush { change, partition }, outcome) if change == self.moves.change => {
+            (JobPurpose::Survey, _) => self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000),
+            (JobPurpose::Flush { change, partition }, outcome) if change == self.moves.change => {
                 if outcome == MoveOutcome::Flushed {
                     self.advance(Way::In, partition, Phase::Held);
-                    self.moves.ask_at = self.moves.ask_at.min(now + self.limits.move_retry_ms * 1_000 / SOON);
+                    self.moves.propose_at =
+                        self.moves.propose_at.min(now + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
                 } else {
-                    self.put_off(now, partition, Way::In, Some(MoveError::Store));
+                    self.moves_postpone(now, partition, Way::In, Some(MoveError::Store));
                 }
             }
-            (For::Flush { .. }, _) => {}
-            (For::Epoch(epoch), outcome) => {
+            (JobPurpose::Flush { .. }, _) => {}
+            (JobPurpose::Epoch(epoch), outcome) => {
                 self.moves.flushing = false;
                 if outcome == MoveOutcome::Flushed {
                     self.moves.durable = epoch;
                 } else {
-                    self.moves.ask_at = now + self.limits.move_retry_ms * 1_000;
+                    self.moves.propose_at = now + self.limits.move_retry_ms * 1_000;
                 }
             }
-            (For::Drop(partition), MoveOutcome::Dropped { records, next }) => {
+            (JobPurpose::Drop(partition), MoveOutcome::Dropped { records, next }) => {
                 if let Some(one) = self.moves.outs.get_mut(&partition) {
                     one.progress.records += records;
                 }
                 match next {
-                    Some(after) => self.drop_on(step, partition, after),
+                    Some(after) => self.drop_next_batch(step, partition, after),
                     None => self.dropped(step, partition),
                 }
             }
-            (For::Room, outcome) => self.make_room(now, &outcome),
-            (For::Sweep, outcome) => self.swept(now, outcome),
-            (For::Drop(partition), _) => self.put_off(now, partition, Way::Out, Some(MoveError::Store)),
+            (JobPurpose::CheckSpace, outcome) => self.moves_space_checked(now, &outcome),
+            (JobPurpose::Sweep, outcome) => self.swept(now, outcome),
+            (JobPurpose::Drop(partition), _) => self.moves_postpone(now, partition, Way::Out, Some(MoveError::Store)),
         }
         self.moves_tick(step);
     }

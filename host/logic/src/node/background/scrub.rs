@@ -20,7 +20,7 @@ use super::context::NodeContext;
 use crate::index::digest::key_hash;
 use crate::model::id::{BUCKETS, Key, NodeId, PartitionId, Place};
 use crate::model::time::MonoUs;
-use crate::protocol::job::{Checked, JobId, Looked, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::protocol::job::{Checked, JobId, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 use crate::protocol::message::Tag;
 use crate::replica::scrub::SUSPECTS_MAX;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,11 +29,11 @@ use alloc::vec::Vec;
 /// Maximum number of damaged records that wait to be fetched from the other owners. The next pass finds the rest.
 const DAMAGED_KEPT: usize = 1_024;
 /// The minimum bytes that a scan is charged against the rate limit, to account for its seek.
-const LOOK_BYTES_MIN: usize = 4 << 10;
+const SCAN_BYTES_MIN: usize = 4 << 10;
 
 /// Scrub statistics since this process started, for metrics and operators.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ScrubFigures {
+pub struct ScrubStats {
     /// Completed passes. A pass reads all records of this node once.
     pub passes: u64,
     /// Partitions that the current pass has read.
@@ -53,7 +53,7 @@ pub struct ScrubFigures {
     /// Buckets that the engine could not read.
     pub unreadable: u64,
     /// Damaged records that were restored from the other owners.
-    pub mended: u64,
+    pub restored: u64,
     /// Damaged records that are not served again yet. They wait for the other owners to respond, or for writes in
     /// flight to those owners to end.
     pub waiting: u64,
@@ -73,7 +73,7 @@ enum Action {
     CompareAgain(PartitionId),
     /// Hands over and deletes a partition's records in keyspaces with this replication factor, which this node does not
     /// own. The digests omit damaged records, so the survey for unowned partitions can't find them.
-    Leave { partition: PartitionId, copies: u8 },
+    HandOver { partition: PartitionId, copies: u8 },
 }
 
 /// One scan of all records of this node.
@@ -106,7 +106,7 @@ struct Distrust {
 /// A record that was restored from other owners while a write acknowledged here may still have been in flight to them.
 /// This node does not serve it until it has been compared again. The store remembers it too: see [`crate::replica::scrub`].
 #[derive(Debug)]
-struct Repaired {
+struct Restored {
     key: Key,
     /// When all writes that were in flight at the restore have ended; [`MonoUs::MAX`] until this node knows its
     /// partitions.
@@ -136,20 +136,20 @@ pub(crate) struct Scrubber {
     damaged: VecDeque<Damaged>,
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
-    repaired: VecDeque<Repaired>,
+    restored: VecDeque<Restored>,
     /// Restored records that are known to lack no write, but that the store still lists as unverified.
     complete: Vec<Key>,
     faults: Faults,
-    figures: ScrubFigures,
+    stats: ScrubStats,
 }
 
 /// Queries for the rest of the node.
 impl Scrubber {
     /// Creates the scrubber of a new process from the restored records that [`crate::replica::scrub::unsure`] found on
     /// disk.
-    pub(crate) fn new(repaired: Vec<Key>) -> Self {
-        let repaired = repaired.into_iter().map(|key| Repaired { key, writes_end: MonoUs::MAX, is_compared: false });
-        Self { repaired: repaired.collect(), ..Self::default() }
+    pub(crate) fn new(restored: Vec<Key>) -> Self {
+        let restored = restored.into_iter().map(|key| Restored { key, writes_end: MonoUs::MAX, is_compared: false });
+        Self { restored: restored.collect(), ..Self::default() }
     }
 
     /// Whether the records of this bucket may differ from what was written.
@@ -159,12 +159,12 @@ impl Scrubber {
 
     /// Whether this record can be read, but may lack a write that this node had acknowledged.
     pub(crate) fn may_lack_writes(&self, key: &Key) -> bool {
-        self.repaired.iter().any(|repaired| repaired.key == *key) || self.is_replacing(|replaced| replaced == key)
+        self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
     /// Whether any record whose key matches `is_there` may lack a write that this node had acknowledged.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
-        self.repaired.iter().any(|repaired| is_there(&repaired.key)) || self.is_replacing(is_there)
+        self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
 
     /// Whether any record of this partition may lack a write that this node had acknowledged, or can't be read.
@@ -173,21 +173,21 @@ impl Scrubber {
         self.distrusted.contains_key(&partition)
             || self.damaged.iter().any(|damaged| is_there(&damaged.key))
             || self.fetches.values().any(|fetch| is_there(&fetch.key))
-            || self.repaired.iter().any(|repaired| is_there(&repaired.key))
+            || self.restored.iter().any(|restored| is_there(&restored.key))
             || self.is_replacing(is_there)
     }
 
-    fn figures(&self) -> ScrubFigures {
+    fn stats(&self) -> ScrubStats {
         let partitions = self.owned.len() as u64;
         let partitions_left = self.pass.map_or(0, |pass| pass.partitions_left as u64);
-        let replacing = self.jobs.values().filter(|work| matches!(work, ScrubWork::Mend { .. })).count();
-        let waiting = self.damaged.len() + self.fetches.len() + replacing + self.repaired.len();
-        ScrubFigures {
+        let replacing = self.jobs.values().filter(|work| matches!(work, ScrubWork::Restore { .. })).count();
+        let waiting = self.damaged.len() + self.fetches.len() + replacing + self.restored.len();
+        ScrubStats {
             partitions,
             partitions_done: partitions.saturating_sub(partitions_left),
             demanded: if self.operator_waits { self.requested.len().max(1) as u64 } else { 0 },
             waiting: waiting as u64,
-            ..self.figures
+            ..self.stats
         }
     }
 }
@@ -213,19 +213,19 @@ impl Scrubber {
         if self.owned.is_empty() {
             self.next_pass = now + node.serial.random_below(node.limits.scrub_period_ms * 1_000);
             self.last_read = PartitionId(node.serial.random_below(1 << 16) as u16);
-            let writes_end = now + node.limits.under_way_us();
-            for repaired in &mut self.repaired {
-                repaired.writes_end = repaired.writes_end.min(writes_end);
+            let writes_end = now + node.limits.in_flight_us();
+            for restored in &mut self.restored {
+                restored.writes_end = restored.writes_end.min(writes_end);
             }
         }
         self.requested.retain(|place| owned.contains(&place.partition));
         self.suspects.retain(|place| owned.contains(&place.partition));
         self.distrusted.retain(|partition, _| owned.contains(partition));
-        let stays = |repaired: &Repaired| owned.contains(&repaired.key.place(state.partition_bits).partition);
-        let gone = self.repaired.iter().filter(|repaired| !stays(repaired));
+        let stays = |restored: &Restored| owned.contains(&restored.key.place(state.partition_bits).partition);
+        let gone = self.restored.iter().filter(|restored| !stays(restored));
         // If this node regains such a partition, it fetches it from the owners before it serves it.
-        self.complete.extend(gone.map(|repaired| repaired.key.clone()));
-        self.repaired.retain(stays);
+        self.complete.extend(gone.map(|restored| restored.key.clone()));
+        self.restored.retain(stays);
         self.owned = owned;
     }
 
@@ -250,8 +250,8 @@ impl Scrubber {
     /// Handles the outcome of a disk job.
     fn job_ended(&mut self, node: &NodeContext<'_>, job: JobId, outcome: ScrubOutcome) -> Option<Action> {
         match (self.jobs.remove(&job)?, outcome) {
-            (ScrubWork::Look { partition, bucket }, outcome) => {
-                self.look_ended(node, Place { partition, bucket }, outcome);
+            (ScrubWork::Scan { partition, bucket }, outcome) => {
+                self.scan_ended(node, Place { partition, bucket }, outcome);
                 None
             }
             (ScrubWork::Check { partition, bucket }, ScrubOutcome::Checked(checked)) => {
@@ -261,11 +261,11 @@ impl Scrubber {
                 self.add_fault(node, Place { partition, bucket }, None, FaultKind::Unreadable);
                 None
             }
-            (ScrubWork::Mend { key, .. }, ScrubOutcome::Mended) => {
+            (ScrubWork::Restore { key, .. }, ScrubOutcome::Restored) => {
                 self.replaced(node, key);
                 None
             }
-            (ScrubWork::Mend { key, .. }, _) => {
+            (ScrubWork::Restore { key, .. }, _) => {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
@@ -274,38 +274,38 @@ impl Scrubber {
         }
     }
 
-    fn look_ended(&mut self, node: &NodeContext<'_>, place: Place, outcome: ScrubOutcome) {
+    fn scan_ended(&mut self, node: &NodeContext<'_>, place: Place, outcome: ScrubOutcome) {
         match outcome {
-            ScrubOutcome::Looked(looked) => self.looked(node, place, &looked),
+            ScrubOutcome::Scanned(scanned) => self.scanned(node, place, &scanned),
             ScrubOutcome::Unreadable { bucket } => {
                 self.add_fault(node, Place { bucket, ..place }, None, FaultKind::Unreadable);
                 let next = Some(bucket + 1).filter(|next| u32::from(*next) < BUCKETS);
-                self.looked(node, place, &Looked { next, ..Looked::default() });
+                self.scanned(node, place, &Scanned { next, ..Scanned::default() });
             }
             // On any other disk error, cancel the operator's request and delay the pass.
             _ => {
                 self.requested.clear();
-                self.spend(node, LOOK_BYTES_MIN << 8);
+                self.spend(node, SCAN_BYTES_MIN << 8);
             }
         }
     }
 
-    fn looked(&mut self, node: &NodeContext<'_>, place: Place, looked: &Looked) {
-        for bucket in &looked.suspects {
+    fn scanned(&mut self, node: &NodeContext<'_>, place: Place, scanned: &Scanned) {
+        for bucket in &scanned.suspects {
             self.suspect(Place { bucket: *bucket, ..place });
         }
-        self.figures.records += looked.records;
-        self.figures.bytes += looked.bytes;
-        self.spend(node, LOOK_BYTES_MIN.max(looked.bytes as usize));
+        self.stats.records += scanned.records;
+        self.stats.bytes += scanned.bytes;
+        self.spend(node, SCAN_BYTES_MIN.max(scanned.bytes as usize));
         if let Some(requested) = self.requested.front_mut().filter(|requested| **requested == place) {
-            match looked.next {
+            match scanned.next {
                 Some(next) => requested.bucket = next,
                 None => drop(self.requested.pop_front()),
             }
         } else if let Some(pass) = self.pass.filter(|pass| pass.next == place) {
-            self.pass = self.pass_after(pass, looked.next);
+            self.pass = self.pass_after(pass, scanned.next);
             if self.pass.is_none() {
-                self.figures.passes += 1;
+                self.stats.passes += 1;
                 self.last_read = place.partition;
             }
         }
@@ -344,11 +344,11 @@ impl Scrubber {
 
     /// Records that a damaged record was replaced on disk with the other owners' versions.
     fn replaced(&mut self, node: &NodeContext<'_>, key: Key) {
-        self.figures.mended += 1;
+        self.stats.restored += 1;
         let hash = key_hash(&key.engine_key(node.state.partition_bits));
-        self.faults.repaired(node.now.wall_ms, |fault| fault.key == Some(hash));
-        let writes_end = node.now.mono_us + node.limits.under_way_us();
-        self.repaired.push_back(Repaired { key, writes_end, is_compared: false });
+        self.faults.mark_restored(node.now.wall_ms, |fault| fault.key == Some(hash));
+        let writes_end = node.now.mono_us + node.limits.in_flight_us();
+        self.restored.push_back(Restored { key, writes_end, is_compared: false });
     }
 
     /// Records that all epochs of a partition were compared with another owner.
@@ -358,7 +358,7 @@ impl Scrubber {
         if distrust.owners_left.is_empty() {
             self.trust(node, partition);
             let is_there = |fault: &DiskFault| fault.place.partition == partition && fault.kind == FaultKind::Altered;
-            self.faults.repaired(node.now.wall_ms, is_there);
+            self.faults.mark_restored(node.now.wall_ms, is_there);
         }
     }
 }
@@ -395,9 +395,9 @@ impl Scrubber {
     fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         self.distrusted.remove(&partition);
         let bits = node.state.partition_bits;
-        let is_complete = |r: &Repaired| r.is_compared && r.key.place(bits).partition == partition;
-        self.complete.extend(self.repaired.iter().filter(|r| is_complete(r)).map(|r| r.key.clone()));
-        self.repaired.retain(|repaired| !is_complete(repaired));
+        let is_complete = |r: &Restored| r.is_compared && r.key.place(bits).partition == partition;
+        self.complete.extend(self.restored.iter().filter(|r| is_complete(r)).map(|r| r.key.clone()));
+        self.restored.retain(|restored| !is_complete(restored));
     }
 
     fn add_damaged(&mut self, key: Key, fetch_at: MonoUs) {
@@ -415,18 +415,18 @@ impl Scrubber {
 
     /// Whether a disk job is restoring a record whose key `matches`.
     fn is_replacing(&self, matches: impl Fn(&Key) -> bool) -> bool {
-        self.jobs.values().any(|work| matches!(work, ScrubWork::Mend { key, .. } if matches(key)))
+        self.jobs.values().any(|work| matches!(work, ScrubWork::Restore { key, .. } if matches(key)))
     }
 
     fn add_fault(&mut self, node: &NodeContext<'_>, place: Place, key: Option<u64>, kind: FaultKind) {
-        let fault = DiskFault { place, key, kind, found_ms: node.now.wall_ms, mended_ms: None };
+        let fault = DiskFault { place, key, kind, found_ms: node.now.wall_ms, restored_ms: None };
         if !self.faults.add(fault) {
             return;
         }
         match kind {
-            FaultKind::Damaged => self.figures.damaged += 1,
-            FaultKind::Altered => self.figures.altered += 1,
-            FaultKind::Unreadable => self.figures.unreadable += 1,
+            FaultKind::Damaged => self.stats.damaged += 1,
+            FaultKind::Altered => self.stats.altered += 1,
+            FaultKind::Unreadable => self.stats.unreadable += 1,
         }
     }
 

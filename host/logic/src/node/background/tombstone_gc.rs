@@ -12,20 +12,20 @@ mod confirm;
 mod tests;
 
 use super::agenda::{self, Due};
-use crate::cluster::{Entry, Keyspace, Mark};
+use crate::cluster::{Entry, Keyspace, Watermark};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::{JobFor, Kind, Node, Op, SOON, Step};
+use crate::node::{JobFor, Kind, Node, Op, SHORT_RETRY_DIVISOR, Step};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Job, JobId, Purge, SealJob, SealOutcome, SealWork};
+use crate::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Purge};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use confirm::Confirming;
 
 /// The value of [`TombstoneGc::purge_at`] while a purge job runs.
-const UNDER_WAY: MonoUs = MonoUs::MAX;
+const IN_PROGRESS: MonoUs = MonoUs::MAX;
 /// The number of recent epochs for which this node remembers its clock on entering them.
 const ENTERED_KEPT: usize = 4;
 
@@ -35,7 +35,7 @@ pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
     /// The process was admitted after the epoch, so it does not know the timestamps of the node's writes in it.
-    Young,
+    RecentlyStarted,
     /// The node still coordinates writes of the epoch or an earlier one.
     Writes,
     /// The node keeps a hint of the epoch or an earlier one for this owner.
@@ -43,12 +43,12 @@ pub enum Undrained {
     /// The node's store failed.
     Store,
     /// The node has proposed `Drained`, or is about to. The epoch log has not applied the entry yet.
-    Said,
+    Proposed,
 }
 
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sealing {
+pub struct GcProgress {
     /// The next epoch that the node has to report as drained, and what delays the report; `None`: no report is due.
     pub undrained: Option<(Epoch, Undrained)>,
     /// Partitions that the node has to compare and confirm before their GC watermark can advance.
@@ -61,10 +61,10 @@ pub struct Sealing {
 
 /// Whether this node has loaded from disk the watermark up to which each partition was purged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Marks {
+enum LoadState {
     Due(MonoUs),
-    Asked,
-    Known,
+    Loading,
+    Loaded,
 }
 
 /// The progress of this node's next `Drained` report.
@@ -73,19 +73,19 @@ enum Drain {
     /// The next check may start at this time.
     Idle(MonoUs),
     /// A disk job checks for hints of the epoch.
-    Asked,
+    Checking,
     /// The node is drained up to this watermark, and proposes that until the epoch log applies it.
-    Done(Mark),
+    Done(Watermark),
 }
 
 #[derive(Debug)]
 enum Task {
     /// Load from disk the watermark up to which each partition was purged.
-    ReadMarks,
+    LoadWatermarks,
     /// Treat this epoch as closed locally: all writes that this node accepted before it applied the closing have ended.
     Close(Epoch),
     /// Find out whether this node is drained.
-    Drain(Mark),
+    Drain(Watermark),
     /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
     /// Compare the next partitions with their other owners, so that their GC watermarks can advance.
@@ -98,9 +98,9 @@ enum Task {
 
 /// The purpose of a disk job.
 #[derive(Clone, Debug)]
-enum For {
-    Marks,
-    Drain(Mark),
+enum JobPurpose {
+    Watermarks,
+    Drain(Watermark),
     Flush(Vec<(PartitionId, Epoch)>),
     Purge(Purge),
 }
@@ -108,14 +108,14 @@ enum For {
 /// The tombstone GC state of this node.
 #[derive(Debug)]
 pub(crate) struct TombstoneGc {
-    marks: Marks,
+    load_state: LoadState,
     /// The watermark up to which this node has purged each partition.
-    purged: BTreeMap<PartitionId, Mark>,
+    purged: BTreeMap<PartitionId, Watermark>,
     /// Closed epochs whose earlier writes may still be running here, each with the last job submitted before it was
     /// closed.
     closings: VecDeque<(Epoch, JobId)>,
     /// The latest epoch that the epoch log has closed.
-    heard: Epoch,
+    closed_in_log: Epoch,
     /// The latest closed epoch for which all writes have ended that this node accepted before the closing.
     closed: Epoch,
     /// The epoch in which this process was granted its incarnation.
@@ -123,18 +123,18 @@ pub(crate) struct TombstoneGc {
     /// The latest epochs that this node entered, each with the node's clock at that moment.
     entered: VecDeque<(Epoch, Hlc)>,
     /// This node has promised to create no timestamp and accept no hint at or below this clock.
-    promised: Hlc,
+    promised_clock: Hlc,
     drain: Drain,
-    why: Undrained,
+    undrained_reason: Undrained,
     /// The last seen value of [`crate::cluster::State::changes`], the number of ring changes begun.
     changes: u64,
     confirming: BTreeMap<PartitionId, Confirming>,
     due: BTreeSet<(MonoUs, PartitionId)>,
     /// Partitions that were compared with all other owners and wait for a flush.
-    ripe: BTreeSet<PartitionId>,
-    ripe_since: MonoUs,
+    unflushed: BTreeSet<PartitionId>,
+    unflushed_since: MonoUs,
     /// Partitions that were compared and flushed, and whose `Confirm` the epoch log has not applied yet.
-    held: BTreeSet<PartitionId>,
+    flushed: BTreeSet<PartitionId>,
     flushing: bool,
     /// Tombstone GC waits for this node to report that it has deleted the partitions that it does not own.
     leftover: bool,
@@ -143,37 +143,37 @@ pub(crate) struct TombstoneGc {
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
-    jobs: BTreeMap<JobId, For>,
+    jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next proposal to the epoch log.
-    ask_at: MonoUs,
+    propose_at: MonoUs,
     removed: u64,
 }
 
 impl Default for TombstoneGc {
     fn default() -> Self {
         Self {
-            marks: Marks::Due(0),
+            load_state: LoadState::Due(0),
             purged: BTreeMap::new(),
             closings: VecDeque::new(),
-            heard: Epoch(0),
+            closed_in_log: Epoch(0),
             closed: Epoch(0),
             granted: None,
             entered: VecDeque::new(),
-            promised: Hlc::ZERO,
+            promised_clock: Hlc::ZERO,
             drain: Drain::Idle(0),
-            why: Undrained::Young,
+            undrained_reason: Undrained::RecentlyStarted,
             changes: 0,
             confirming: BTreeMap::new(),
             due: BTreeSet::new(),
-            ripe: BTreeSet::new(),
-            ripe_since: 0,
-            held: BTreeSet::new(),
+            unflushed: BTreeSet::new(),
+            unflushed_since: 0,
+            flushed: BTreeSet::new(),
             flushing: false,
             leftover: false,
             purging: BTreeMap::new(),
             purge_at: 0,
             jobs: BTreeMap::new(),
-            ask_at: 0,
+            propose_at: 0,
             removed: 0,
         }
     }
@@ -181,7 +181,7 @@ impl Default for TombstoneGc {
 
 impl TombstoneGc {
     /// The watermark up to which this node has purged a partition.
-    pub(crate) fn purged(&self, partition: PartitionId) -> Mark {
+    pub(crate) fn purged(&self, partition: PartitionId) -> Watermark {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 
@@ -192,7 +192,7 @@ impl TombstoneGc {
     }
 
     /// This node's clock when it entered the first remembered epoch after `epoch`.
-    fn left(&self, epoch: Epoch) -> Option<Hlc> {
+    fn clock_after(&self, epoch: Epoch) -> Option<Hlc> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
     }
 }
@@ -200,10 +200,10 @@ impl TombstoneGc {
 impl Node {
     /// This node's progress in tombstone GC.
     #[must_use]
-    pub fn sealing(&self) -> Sealing {
-        let why = |epoch| self.never_drained(epoch).unwrap_or(self.gc.why);
+    pub fn gc_progress(&self) -> GcProgress {
+        let why = |epoch| self.never_drained(epoch).unwrap_or(self.gc.undrained_reason);
         let undrained = self.drain_target().map(|epoch| (epoch, why(epoch)));
-        Sealing {
+        GcProgress {
             undrained,
             confirming: self.gc.confirming.len() as u32,
             purging: self.gc.purging.len() as u32,
@@ -213,32 +213,34 @@ impl Node {
 
     /// Whether this node has loaded its purge watermarks from disk. Until then it accepts no writes from other nodes.
     pub(crate) fn knows_purged(&self) -> bool {
-        self.gc.marks == Marks::Known
+        self.gc.load_state == LoadState::Loaded
     }
 
     /// Whether late copies of this version are refused. Either its epoch is closed, so all its writes are already on
     /// disks, or its timestamp comes from a clock that was set back.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
-        let marks = [self.state.closed(), self.gc.purged(partition)];
-        marks.iter().any(|mark| version.epoch <= mark.epoch || !causal && version.written <= mark.clock)
+        let watermarks = [self.state.closed(), self.gc.purged(partition)];
+        watermarks
+            .iter()
+            .any(|watermark| version.epoch <= watermark.epoch || !causal && version.written <= watermark.clock)
     }
 
     /// A new write to the partition must have a timestamp above this clock.
-    pub(crate) fn stamp_floor(&self, partition: PartitionId) -> Hlc {
+    pub(crate) fn timestamp_lower_bound(&self, partition: PartitionId) -> Hlc {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
 
     /// This node creates timestamps and accepts hints only above this clock.
-    pub(crate) fn promised(&self) -> Hlc {
-        self.gc.promised.max(self.state.closed().clock)
+    pub(crate) fn promised_clock(&self) -> Hlc {
+        self.gc.promised_clock.max(self.state.closed().clock)
     }
 
     /// The epoch up to which this node has purged a partition; `None` unless that is the partition's GC watermark.
     /// Without it the partition can't be compared with other owners.
-    pub(crate) fn comparable(&self, partition: PartitionId) -> Option<Epoch> {
-        let (sealed, purged) = (self.state.sealed(partition).epoch, self.gc.purged(partition).epoch);
-        let is_even = self.knows_purged() && sealed == purged && !self.gc.purging.contains_key(&partition);
-        is_even.then_some(purged)
+    pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
+        let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
+        let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
+        is_current.then_some(purged)
     }
 
     /// Whether all writes have ended that this node accepted before it applied the closing of this epoch.
@@ -263,14 +265,14 @@ impl Node {
         if self.incarnation.0 != 0 && gc.granted.is_none() {
             gc.granted = Some(epoch);
         }
-        let said = self.state.drained(self.me);
-        gc.promised = gc.promised.max(said.clock);
-        if matches!(gc.drain, Drain::Done(mark) if mark.epoch <= said.epoch) {
+        let reported = self.state.drained(self.me);
+        gc.promised_clock = gc.promised_clock.max(reported.clock);
+        if matches!(gc.drain, Drain::Done(watermark) if watermark.epoch <= reported.epoch) {
             gc.drain = Drain::Idle(now);
         }
         let closed = self.state.closed().epoch;
-        if closed > gc.heard {
-            gc.heard = closed;
+        if closed > gc.closed_in_log {
+            gc.closed_in_log = closed;
             gc.closings.push_back((closed, self.serial.last_job()));
         }
         gc.leftover = self.state.is_leftover(self.me);
@@ -283,10 +285,10 @@ impl Node {
         if !self.knows_purged() {
             return;
         }
-        let since = self.serial.last_job();
-        for partition in self.moves.holds() {
-            if self.gc.purged(partition).epoch < self.state.sealed(partition).epoch {
-                self.gc.purging.entry(partition).or_insert(since);
+        let barrier = self.serial.last_job();
+        for partition in self.moves.owned_partitions() {
+            if self.gc.purged(partition).epoch < self.state.watermark(partition).epoch {
+                self.gc.purging.entry(partition).or_insert(barrier);
             }
         }
     }
@@ -302,16 +304,17 @@ impl Node {
     fn gc_agenda(&self) -> impl Iterator<Item = Due<Task>> {
         let gc = &self.gc;
         let is_member = self.state.members.contains_key(&self.me);
-        let marks = if let Marks::Due(at) = gc.marks { Some(Due { at, task: Task::ReadMarks }) } else { None };
+        let watermarks =
+            if let LoadState::Due(at) = gc.load_state { Some(Due { at, task: Task::LoadWatermarks }) } else { None };
         let closing = gc.closings.front().filter(|(_, last_job)| self.jobs_after(*last_job));
         let close = closing.map(|(epoch, _)| Due { at: 0, task: Task::Close(*epoch) });
         let drain = self.next_drain();
         let purge = self.next_to_purge().map(|partition| Due { at: gc.purge_at, task: Task::Purge(partition) });
         let compare = self.next_to_confirm().map(|(at, _)| Due { at, task: Task::Compare });
         let flush = self.flush_at().map(|at| Due { at, task: Task::Flush });
-        let has_news = matches!(gc.drain, Drain::Done(_)) || !gc.held.is_empty() || self.is_rid();
-        let propose = has_news.then_some(Due { at: gc.ask_at, task: Task::Propose });
-        let all = [marks, close, drain, purge, compare, flush, propose];
+        let has_entries = matches!(gc.drain, Drain::Done(_)) || !gc.flushed.is_empty() || self.gc_is_rid_due();
+        let propose = has_entries.then_some(Due { at: gc.propose_at, task: Task::Propose });
+        let all = [watermarks, close, drain, purge, compare, flush, propose];
         all.into_iter().flatten().filter(move |_| is_member)
     }
 
@@ -333,51 +336,51 @@ impl Node {
 
     fn gc_start(&mut self, step: &mut Step<'_>, task: Task) {
         match task {
-            Task::ReadMarks => {
-                self.gc.marks = Marks::Asked;
-                self.seal_job(step, For::Marks, SealWork::Marks);
+            Task::LoadWatermarks => {
+                self.gc.load_state = LoadState::Loading;
+                self.gc_job(step, JobPurpose::Watermarks, GcWork::Watermarks);
             }
             Task::Close(epoch) => {
                 self.gc.closings.pop_front();
                 self.gc.closed = epoch;
             }
-            Task::Drain(mark) => self.drain(step, mark),
+            Task::Drain(watermark) => self.drain(step, watermark),
             Task::Purge(partition) => self.purge_whole(step, partition),
             Task::Compare => self.confirm_due(step),
             Task::Flush => self.flush_compared(step),
-            Task::Propose => self.propose_news(step),
+            Task::Propose => self.gc_propose(step),
         }
     }
 
-    fn seal_job(&mut self, step: &mut Step<'_>, whose: For, work: SealWork) {
-        let job = self.job(JobFor::Seal);
-        self.gc.jobs.insert(job, whose);
-        step.out.push(Effect::Disk(Job::Seal(SealJob { job, work })));
+    fn gc_job(&mut self, step: &mut Step<'_>, purpose: JobPurpose, work: GcWork) {
+        let job = self.new_job(JobFor::Gc);
+        self.gc.jobs.insert(job, purpose);
+        step.out.push(Effect::Disk(Job::Gc(GcJob { job, work })));
     }
 
     /// Schedules a proposal to the epoch log after a short delay, so that results which follow soon are batched with
     /// it.
-    fn says_soon(&mut self, now: MonoUs) {
-        self.gc.ask_at = self.gc.ask_at.min(now + self.limits.move_retry_ms * 1_000 / SOON);
+    fn gc_propose_soon(&mut self, now: MonoUs) {
+        self.gc.propose_at = self.gc.propose_at.min(now + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
     }
 
-    fn propose_news(&mut self, step: &mut Step<'_>) {
+    fn gc_propose(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
-        let entries = self.seal_entries(now);
+        let entries = self.gc_entries(now);
         if !entries.is_empty() {
-            self.gc.ask_at = now + self.limits.move_retry_ms * 1_000;
+            self.gc.propose_at = now + self.limits.move_retry_ms * 1_000;
             step.out.extend(entries.into_iter().map(|entry| Effect::Propose { entry }));
         }
     }
 
     /// The tombstone GC entries that this node has to propose to the epoch log.
-    fn seal_entries(&mut self, now: MonoUs) -> Vec<Entry> {
+    fn gc_entries(&mut self, now: MonoUs) -> Vec<Entry> {
         let (node, incarnation) = (self.me, self.incarnation);
         let mut entries = Vec::new();
-        if let Drain::Done(mark) = self.gc.drain {
-            entries.push(Entry::Drained { node, incarnation, mark });
+        if let Drain::Done(watermark) = self.gc.drain {
+            entries.push(Entry::Drained { node, incarnation, watermark });
         }
-        if self.is_rid() {
+        if self.gc_is_rid_due() {
             entries.push(Entry::Rid { node, changes: self.state.changes });
         }
         entries.extend(self.confirm_entry(now));
@@ -385,8 +388,8 @@ impl Node {
     }
 
     /// Whether this node has to propose `Rid`: tombstone GC waits for it, and it stores only records that it owns.
-    fn is_rid(&self) -> bool {
-        self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.is_rid()
+    fn gc_is_rid_due(&self) -> bool {
+        self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
     /// The reason, if any, why this process can never report that it is drained of this epoch.
@@ -395,41 +398,41 @@ impl Node {
             return Some(Undrained::Off);
         }
         let knows_it = self.gc.granted.is_some_and(|granted| granted <= epoch);
-        (!knows_it).then_some(Undrained::Young)
+        (!knows_it).then_some(Undrained::RecentlyStarted)
     }
 
     fn next_drain(&self) -> Option<Due<Task>> {
         let Drain::Idle(at) = self.gc.drain else { return None };
         let epoch = self.drain_target().filter(|epoch| self.never_drained(*epoch).is_none())?;
-        let clock = self.gc.left(epoch)?;
-        Some(Due { at, task: Task::Drain(Mark { epoch, clock }) })
+        let clock = self.gc.clock_after(epoch)?;
+        Some(Due { at, task: Task::Drain(Watermark { epoch, clock }) })
     }
 
     /// Checks whether this node still coordinates writes or keeps hints of the watermark's epoch or an earlier one.
-    fn drain(&mut self, step: &mut Step<'_>, mark: Mark) {
-        let is_old = |op: &Op| matches!(&op.kind, Kind::Write { op, .. } if op.version.epoch <= mark.epoch);
+    fn drain(&mut self, step: &mut Step<'_>, watermark: Watermark) {
+        let is_old = |op: &Op| matches!(&op.kind, Kind::Write { op, .. } if op.version.epoch <= watermark.epoch);
         if self.ops.values().any(is_old) {
-            self.gc.why = Undrained::Writes;
-            self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SOON);
+            self.gc.undrained_reason = Undrained::Writes;
+            self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
         // Hints that arrive during the disk's check must have a later timestamp too.
-        self.gc.promised = self.gc.promised.max(mark.clock);
-        self.gc.drain = Drain::Asked;
-        self.seal_job(step, For::Drain(mark), SealWork::Drain { epoch: mark.epoch });
+        self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
+        self.gc.drain = Drain::Checking;
+        self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
     }
 
-    fn drained(&mut self, now: MonoUs, mark: Mark, outcome: &SealOutcome) {
+    fn drained(&mut self, now: MonoUs, watermark: Watermark, outcome: &GcOutcome) {
         let pause = self.limits.hint_retry_ms * 1_000;
-        (self.gc.drain, self.gc.why) = match outcome {
-            SealOutcome::Drained { least } => {
+        (self.gc.drain, self.gc.undrained_reason) = match outcome {
+            GcOutcome::Drained { least } => {
                 // Hints of later epochs may have timestamps from slower clocks, so report a clock below the lowest of
                 // them.
-                let below = least.map_or(mark.clock, |least| mark.clock.min(Hlc(least.0.saturating_sub(1))));
-                self.says_soon(now);
-                (Drain::Done(Mark { clock: below, ..mark }), Undrained::Said)
+                let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
+                self.gc_propose_soon(now);
+                (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
             }
-            SealOutcome::Keeps(owner) => (Drain::Idle(now + pause), Undrained::Hints(*owner)),
+            GcOutcome::HintPending(owner) => (Drain::Idle(now + pause), Undrained::Hints(*owner)),
             _ => (Drain::Idle(now + pause), Undrained::Store),
         };
     }
@@ -437,41 +440,42 @@ impl Node {
     /// The next partition to purge: all writes from before its watermark advanced have ended. One partition is purged
     /// at a time.
     fn next_to_purge(&self) -> Option<PartitionId> {
-        if self.gc.purge_at == UNDER_WAY {
+        if self.gc.purge_at == IN_PROGRESS {
             return None;
         }
-        let ready =
-            |(partition, since): &(&PartitionId, &JobId)| self.jobs_after(**since) && !self.moves.drops(**partition, 0);
+        let ready = |(partition, barrier): &(&PartitionId, &JobId)| {
+            self.jobs_after(**barrier) && !self.moves.is_dropping(**partition, 0)
+        };
         self.gc.purging.iter().find(ready).map(|(partition, _)| *partition)
     }
 
     fn purge_whole(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let keyspaces = self.state.keyspaces.iter().filter(|(_, keyspace)| Keyspace::purges(keyspace));
-        let (seal, whole) = (self.state.sealed(partition), !self.gc.purged.contains_key(&partition));
+        let (watermark, whole) = (self.state.watermark(partition), !self.gc.purged.contains_key(&partition));
         let keyspaces = keyspaces.map(|(id, _)| *id).collect();
-        self.purge(step, Purge { partition, seal, keyspaces, whole, after: Bytes::new() });
+        self.purge(step, Purge { partition, watermark, keyspaces, whole, after: Bytes::new() });
     }
 
     fn purge(&mut self, step: &mut Step<'_>, purge: Purge) {
-        self.gc.purge_at = UNDER_WAY;
-        self.seal_job(step, For::Purge(purge.clone()), SealWork::Purge(purge));
+        self.gc.purge_at = IN_PROGRESS;
+        self.gc_job(step, JobPurpose::Purge(purge.clone()), GcWork::Purge(purge));
     }
 
-    fn purged(&mut self, step: &mut Step<'_>, purge: Purge, outcome: &SealOutcome) {
+    fn purged(&mut self, step: &mut Step<'_>, purge: Purge, outcome: &GcOutcome) {
         self.gc.purge_at = step.now.mono_us;
-        let Purge { partition, seal, .. } = purge;
+        let Purge { partition, watermark, .. } = purge;
         match outcome {
-            SealOutcome::Purged { removed, next: Some(after) } => {
+            GcOutcome::Purged { removed, next: Some(after) } => {
                 self.gc.removed += removed;
                 // Continue with the next batch, unless the partition is being dropped.
-                if !self.moves.drops(partition, 0) {
+                if !self.moves.is_dropping(partition, 0) {
                     self.purge(step, Purge { after: after.clone(), ..purge });
                 }
             }
-            SealOutcome::Purged { removed, next: None } => {
+            GcOutcome::Purged { removed, next: None } => {
                 self.gc.removed += removed;
                 self.gc.purging.remove(&partition);
-                self.gc.purged.insert(partition, seal);
+                self.gc.purged.insert(partition, watermark);
                 self.purge_cluster();
             }
             // The purge failed; it restarts after a pause.
@@ -480,21 +484,21 @@ impl Node {
     }
 
     /// Handles the outcome of a tombstone GC disk job.
-    pub(crate) fn sealed(&mut self, step: &mut Step<'_>, job: JobId, outcome: &SealOutcome) {
-        let Some(whose) = self.gc.jobs.remove(&job) else { return };
+    pub(crate) fn gc_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: &GcOutcome) {
+        let Some(purpose) = self.gc.jobs.remove(&job) else { return };
         let now = step.now.mono_us;
-        match (whose, outcome) {
-            (For::Marks, SealOutcome::Marks(marks)) => {
-                self.gc.purged = marks.iter().copied().collect();
-                self.gc.marks = Marks::Known;
+        match (purpose, outcome) {
+            (JobPurpose::Watermarks, GcOutcome::Watermarks(watermarks)) => {
+                self.gc.purged = watermarks.iter().copied().collect();
+                self.gc.load_state = LoadState::Loaded;
                 self.purge_cluster();
             }
-            (For::Marks, _) => self.gc.marks = Marks::Due(now + self.limits.move_retry_ms * 1_000),
-            (For::Drain(mark), outcome) => self.drained(now, mark, outcome),
-            (For::Flush(partitions), outcome) => {
-                self.confirm_flushed(now, partitions, *outcome == SealOutcome::Flushed);
+            (JobPurpose::Watermarks, _) => self.gc.load_state = LoadState::Due(now + self.limits.move_retry_ms * 1_000),
+            (JobPurpose::Drain(watermark), outcome) => self.drained(now, watermark, outcome),
+            (JobPurpose::Flush(partitions), outcome) => {
+                self.confirm_flushed(now, partitions, *outcome == GcOutcome::Flushed);
             }
-            (For::Purge(purge), outcome) => self.purged(step, purge, outcome),
+            (JobPurpose::Purge(purge), outcome) => self.purged(step, purge, outcome),
         }
         self.gc_tick(step);
     }

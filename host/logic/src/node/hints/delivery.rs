@@ -1,11 +1,11 @@
 //! Delivers stored hints to their owners, one window at a time, and removes those that an owner has acknowledged.
 
-use super::{Counted, Debt, For, Kept, Phase, WINDOW_MIN};
-use crate::cluster::TableDigest;
+use super::{CountState, HintJobFor, HintMeta, HintQueue, Phase, WINDOW_MIN};
+use crate::cluster::RingDigest;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
-use crate::node::owner::WriteAsked;
-use crate::node::{Cause, HintDropped, JobFor, Node, SOON, Step};
+use crate::node::owner::OwnerWrite;
+use crate::node::{Cause, HintDropped, JobFor, Node, SHORT_RETRY_DIVISOR, Step};
 use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Hint, HintCount, HintId, HintWork};
@@ -16,13 +16,17 @@ use alloc::vec::Vec;
 impl Node {
     /// Whether an owner's hints can be delivered now. If the owner has left, hints that counted towards a quorum go to
     /// the new owners.
-    fn is_payable(&self, owner: NodeId, owed: &HintCount) -> bool {
-        if self.state.members.contains_key(&owner) { owed.count > 0 && self.is_linked(owner) } else { owed.counted > 0 }
+    fn is_deliverable(&self, owner: NodeId, pending: &HintCount) -> bool {
+        if self.state.members.contains_key(&owner) {
+            pending.count > 0 && self.is_linked(owner)
+        } else {
+            pending.counted > 0
+        }
     }
 
     /// When hinted handoff next needs a tick.
     pub(crate) fn hints_wake(&self) -> Option<MonoUs> {
-        self.hints.next_wake(|owner, owed| self.is_payable(owner, owed))
+        self.hints.next_wake(|owner, pending| self.is_deliverable(owner, pending))
     }
 
     /// The node that a hint goes to, normally its owner. `None` if there is no receiver now.
@@ -33,7 +37,7 @@ impl Node {
         if self.state.is_dropped(hint.key.keyspace) {
             return None;
         }
-        let owners = self.state.tables(hint.id.partition, hint.key.keyspace).all();
+        let owners = self.state.owners_of(hint.id.partition, hint.key.keyspace).all();
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
@@ -45,86 +49,102 @@ impl Node {
     }
 
     /// Loads the next window of an owner's hints, if the owner is reachable and no pause is running.
-    fn pay(&mut self, step: &mut Step<'_>, owner: NodeId) {
-        let payable = self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed));
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
-        if debt.phase != Phase::Idle || debt.at > step.now.mono_us || !payable {
+    fn deliver_hints(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let deliverable = self.hints.queues.get(&owner).is_some_and(|queue| self.is_deliverable(owner, &queue.pending));
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
+        if queue.phase != Phase::Idle || queue.at > step.now.mono_us || !deliverable {
             return;
         }
-        (debt.phase, debt.grown) = (Phase::Loading, false);
+        (queue.phase, queue.grown) = (Phase::Loading, false);
         let most = self.limits.hint_window_max;
-        let count_max = if debt.window == 0 { most } else { debt.window.min(most) };
-        let (after, bytes_max) = (debt.after, self.limits.hint_window_bytes_max);
-        self.hint_job(step, For::Load(owner), HintWork::Load { owner, after, count_max, bytes_max });
+        let count_max = if queue.window == 0 { most } else { queue.window.min(most) };
+        let (after, bytes_max) = (queue.after, self.limits.hint_window_bytes_max);
+        self.hint_job(step, HintJobFor::Load(owner), HintWork::Load { owner, after, count_max, bytes_max });
     }
 
     /// Sends a window of hints that the store has loaded.
-    pub(super) fn loaded(&mut self, step: &mut Step<'_>, owner: NodeId, hints: Vec<Hint>, damaged: Vec<HintId>) {
-        if !self.hints.debts.get(&owner).is_some_and(|debt| self.is_payable(owner, &debt.owed)) {
-            self.rest(step, owner);
+    pub(super) fn on_hints_loaded(
+        &mut self,
+        step: &mut Step<'_>,
+        owner: NodeId,
+        hints: Vec<Hint>,
+        damaged: Vec<HintId>,
+    ) {
+        if !self.hints.queues.get(&owner).is_some_and(|queue| self.is_deliverable(owner, &queue.pending)) {
+            self.pause_hints(step, owner);
             return;
         }
         if hints.is_empty() && damaged.is_empty() {
-            self.passed(step, owner);
+            self.end_hint_pass(step, owner);
             return;
         }
         for id in &damaged {
             self.hint_dropped(id, HintDropped::Damaged);
         }
         let routes: Vec<(Tag, Option<NodeId>)> =
-            hints.iter().map(|hint| (self.tag(), self.hint_receiver(hint))).collect();
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
-        debt.phase = Phase::Sent;
-        debt.at = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
-        debt.after = hints.iter().map(|hint| &hint.id).chain(&damaged).max().copied();
-        debt.settled.extend(damaged.into_iter().map(|id| Kept { id, bytes: 0, counted: false }));
-        let mut ours = Vec::new();
+            hints.iter().map(|hint| (self.next_tag(), self.hint_receiver(hint))).collect();
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
+        queue.phase = Phase::Sent;
+        queue.at = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
+        queue.after = hints.iter().map(|hint| &hint.id).chain(&damaged).max().copied();
+        queue.finished.extend(damaged.into_iter().map(|id| HintMeta { id, bytes: 0, counted: false }));
+        let mut local = Vec::new();
         for ((tag, to), hint) in routes.into_iter().zip(hints) {
-            let kept = Kept { id: hint.id, bytes: hint.bytes(), counted: hint.counted };
+            let kept = HintMeta { id: hint.id, bytes: hint.bytes(), counted: hint.counted };
             let Some(to) = to else {
                 if kept.counted && !self.state.is_dropped(hint.key.keyspace) {
                     // No owner is reachable. Keep the hint for a later pass.
-                    debt.pause = true;
+                    queue.pause = true;
                 } else {
-                    debt.settled.push(kept);
-                    self.figures.hints_dropped[HintDropped::Removed as usize] += 1;
+                    queue.finished.push(kept);
+                    self.stats.hints_dropped[HintDropped::Removed as usize] += 1;
                 }
                 continue;
             };
-            debt.sent.insert(tag, kept);
+            queue.sent.insert(tag, kept);
             self.hints.tags.insert(tag, (owner, to));
             // The hint is deleted after the acknowledgement, so the owner must fsync it.
-            let (fresh, ordered, table, durability) = (false, false, TableDigest::default(), Durability::Sync);
-            let Hint { key, version, past, .. } = hint;
+            let (fresh, ordered, ring_digest, durability) = (false, false, RingDigest::default(), Durability::Sync);
+            let Hint { key, version, superseded, .. } = hint;
             if to == self.me {
-                ours.push((tag, WriteAsked::plain(key, version, past, fresh, durability)));
+                local.push((tag, OwnerWrite::plain(key, version, superseded, fresh, durability)));
                 continue;
             }
-            let message = Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt: None };
+            let message = Message::Write {
+                tag,
+                key,
+                version,
+                superseded,
+                fresh,
+                ordered,
+                ring_digest,
+                durability,
+                receipt: None,
+            };
             step.out.push(Effect::Send { to, message });
         }
-        for (tag, asked) in ours {
-            match self.admit(&asked.key) {
-                Ok(policy) => self.write_here(step, JobFor::Own(tag), asked, policy),
+        for (tag, write) in local {
+            match self.admit(&write.key) {
+                Ok(policy) => self.write_local(step, JobFor::Own(tag), write, policy),
                 Err(refused) => drop(self.hint_answered(step, tag, self.me, &WriteOutcome::Refused(refused))),
             }
         }
-        self.window_ends(step, owner);
+        self.try_end_window(step, owner);
     }
 
     /// Ends a pass that has reached the last of an owner's hints.
-    fn passed(&mut self, step: &mut Step<'_>, owner: NodeId) {
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
-        if debt.after.is_none() && debt.changing == 0 && !debt.grown {
+    fn end_hint_pass(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
+        if queue.after.is_none() && queue.changing == 0 && !queue.grown {
             // A whole pass found no hint, so all are delivered. Reset the counts in case they have drifted.
-            self.hints.bytes -= debt.owed.bytes;
-            debt.owed = HintCount::default();
+            self.hints.bytes -= queue.pending.bytes;
+            queue.pending = HintCount::default();
         }
-        debt.after = None;
-        debt.phase = Phase::Idle;
-        let pause_ms = if debt.changing == 0 { 0 } else { self.limits.hint_retry_ms };
-        debt.at = step.now.mono_us + pause_ms * 1_000;
-        self.pay(step, owner);
+        queue.after = None;
+        queue.phase = Phase::Idle;
+        let pause_ms = if queue.changing == 0 { 0 } else { self.limits.hint_retry_ms };
+        queue.at = step.now.mono_us + pause_ms * 1_000;
+        self.deliver_hints(step, owner);
     }
 
     /// Handles the answer to a delivered hint. Returns false if `tag` does not belong to a hint sent to `from`.
@@ -137,89 +157,89 @@ impl Node {
     ) -> bool {
         let Some((owner, _)) = self.hints.tags.get(&tag).copied().filter(|(_, to)| *to == from) else { return false };
         self.hints.tags.remove(&tag);
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return true };
-        let Some(kept) = debt.sent.remove(&tag) else { return true };
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return true };
+        let Some(kept) = queue.sent.remove(&tag) else { return true };
         match outcome {
-            WriteOutcome::Held
-            | WriteOutcome::Minted { .. }
+            WriteOutcome::Stored
+            | WriteOutcome::DotAllocated { .. }
             | WriteOutcome::Applied { .. }
-            | WriteOutcome::Recalled(_) => {
-                debt.settled.push(kept);
-                self.figures.hints_replayed += 1;
-                self.figures.repairs[Cause::Hint as usize] += 1;
+            | WriteOutcome::DedupAnswer(_) => {
+                queue.finished.push(kept);
+                self.stats.hints_replayed += 1;
+                self.stats.repairs[Cause::Hint as usize] += 1;
             }
-            WriteOutcome::Refused(refused) if refused.passes() => {
-                debt.pause = true;
-                debt.busy |= *refused == Refused::Busy;
+            WriteOutcome::Refused(refused) if refused.is_transient() => {
+                queue.pause = true;
+                queue.busy |= *refused == Refused::Busy;
             }
             // The hint counted towards a quorum, so it stays pending, whatever the refusal is.
-            _ if kept.counted => debt.pause = true,
+            _ if kept.counted => queue.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
                 // The partition has moved, and its new owner got the write in the move. No anti-entropy is needed.
-                debt.settled.push(kept);
-                self.figures.hints_dropped[HintDropped::Refused as usize] += 1;
+                queue.finished.push(kept);
+                self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
             // Peers never answer `NotApplied`.
             WriteOutcome::Refused(_)
-            | WriteOutcome::StaleStamp { .. }
+            | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }
             | WriteOutcome::NotApplied(_) => {
-                debt.settled.push(kept);
+                queue.finished.push(kept);
                 self.hint_dropped(&kept.id, HintDropped::Refused);
             }
         }
-        self.window_ends(step, owner);
+        self.try_end_window(step, owner);
         true
     }
 
     /// Once a whole window is answered, removes its finished hints from the store and continues with the next window.
-    fn window_ends(&mut self, step: &mut Step<'_>, owner: NodeId) {
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
-        if debt.phase != Phase::Sent || !debt.sent.is_empty() {
+    fn try_end_window(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
+        if queue.phase != Phase::Sent || !queue.sent.is_empty() {
             return;
         }
-        debt.phase = Phase::Idle;
-        debt.at = step.now.mono_us;
-        let (busy, settled) = (core::mem::take(&mut debt.busy), core::mem::take(&mut debt.settled));
-        if core::mem::take(&mut debt.pause) {
+        queue.phase = Phase::Idle;
+        queue.at = step.now.mono_us;
+        let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
+        if core::mem::take(&mut queue.pause) {
             // A busy owner restarts the pass. Otherwise refused hints wait for the next pass, so they block no others.
-            debt.after = debt.after.filter(|_| !busy);
+            queue.after = queue.after.filter(|_| !busy);
             // Pause only briefly if the busy owner accepted some hints.
-            let part = if busy && !settled.is_empty() { SOON } else { 1 };
-            debt.at += self.limits.hint_retry_ms * 1_000 / part;
+            let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
+            queue.at += self.limits.hint_retry_ms * 1_000 / part;
         }
         // Shrink the window to what a busy owner accepted, and double it again once the owner keeps up.
-        let grown = if 2 * debt.window < self.limits.hint_window_max { 2 * debt.window } else { 0 };
-        debt.window = if busy { settled.len().max(WINDOW_MIN) } else { grown };
-        if !settled.is_empty() {
-            debt.changing += 1;
-            let ids = settled.iter().map(|kept| kept.id).collect();
-            self.hint_job(step, For::Drop(owner, settled), HintWork::Drop(ids));
+        let grown = if 2 * queue.window < self.limits.hint_window_max { 2 * queue.window } else { 0 };
+        queue.window = if busy { finished.len().max(WINDOW_MIN) } else { grown };
+        if !finished.is_empty() {
+            queue.changing += 1;
+            let ids = finished.iter().map(|kept| kept.id).collect();
+            self.hint_job(step, HintJobFor::Drop(owner, finished), HintWork::Drop(ids));
         }
-        self.pay(step, owner);
+        self.deliver_hints(step, owner);
     }
 
     /// Gives up on the hints in flight to an owner. A new pass starts after a pause.
     pub(super) fn window_lost(&mut self, step: &mut Step<'_>, owner: NodeId) {
-        let Some(debt) = self.hints.debts.get_mut(&owner) else { return };
-        for tag in core::mem::take(&mut debt.sent).into_keys() {
+        let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
+        for tag in core::mem::take(&mut queue.sent).into_keys() {
             self.hints.tags.remove(&tag);
         }
-        debt.pause = true;
-        self.window_ends(step, owner);
-        if let Some(debt) = self.hints.debts.get_mut(&owner) {
-            debt.after = None;
+        queue.pause = true;
+        self.try_end_window(step, owner);
+        if let Some(queue) = self.hints.queues.get_mut(&owner) {
+            queue.after = None;
         }
     }
 
     /// Pauses the delivery to an owner. It then restarts at the first hint.
-    pub(super) fn rest(&mut self, step: &mut Step<'_>, owner: NodeId) {
-        if let Some(debt) = self.hints.debts.get_mut(&owner) {
-            debt.phase = Phase::Idle;
-            debt.after = None;
-            debt.at = step.now.mono_us + self.limits.hint_retry_ms * 1_000;
+    pub(super) fn pause_hints(&mut self, step: &mut Step<'_>, owner: NodeId) {
+        if let Some(queue) = self.hints.queues.get_mut(&owner) {
+            queue.phase = Phase::Idle;
+            queue.after = None;
+            queue.at = step.now.mono_us + self.limits.hint_retry_ms * 1_000;
         }
-        self.hints_of_members(step);
+        self.reconcile_hints(step);
     }
 
     /// Starts delivery when the link to `node` comes up, and gives up on the hints in flight when it breaks.
@@ -228,9 +248,9 @@ impl Node {
             for owner in self.hints_sent_to(node) {
                 self.window_lost(step, owner);
             }
-        } else if let Some(debt) = self.hints.debts.get_mut(&node).filter(|debt| debt.phase == Phase::Idle) {
-            debt.at = step.now.mono_us;
-            self.pay(step, node);
+        } else if let Some(queue) = self.hints.queues.get_mut(&node).filter(|queue| queue.phase == Phase::Idle) {
+            queue.at = step.now.mono_us;
+            self.deliver_hints(step, node);
         }
     }
 
@@ -240,28 +260,29 @@ impl Node {
     }
 
     /// Resends the hints in flight to `node` at once, because its answers may have been lost.
-    pub(crate) fn hints_again(&mut self, step: &mut Step<'_>, node: NodeId) {
+    pub(crate) fn resend_hints(&mut self, step: &mut Step<'_>, node: NodeId) {
         for owner in self.hints_sent_to(node) {
             self.window_lost(step, owner);
-            if let Some(debt) = self.hints.debts.get_mut(&owner).filter(|debt| debt.phase == Phase::Idle) {
-                debt.at = step.now.mono_us;
-                self.pay(step, owner);
+            if let Some(queue) = self.hints.queues.get_mut(&owner).filter(|queue| queue.phase == Phase::Idle) {
+                queue.at = step.now.mono_us;
+                self.deliver_hints(step, owner);
             }
         }
     }
 
     pub(crate) fn hints_tick(&mut self, step: &mut Step<'_>) {
-        if matches!(self.hints.counted, Counted::Again(at) if at <= step.now.mono_us) {
-            self.hints.counted = Counted::No;
-            self.hints_of_members(step);
+        if matches!(self.hints.count_state, CountState::RetryAt(at) if at <= step.now.mono_us) {
+            self.hints.count_state = CountState::NotStarted;
+            self.reconcile_hints(step);
         }
-        let due = |(owner, debt): (&NodeId, &Debt)| (debt.at <= step.now.mono_us).then_some((*owner, debt.phase));
-        let due: Vec<(NodeId, Phase)> = self.hints.debts.iter().filter_map(due).collect();
+        let due =
+            |(owner, queue): (&NodeId, &HintQueue)| (queue.at <= step.now.mono_us).then_some((*owner, queue.phase));
+        let due: Vec<(NodeId, Phase)> = self.hints.queues.iter().filter_map(due).collect();
         for (owner, phase) in due {
             match phase {
-                Phase::Idle => self.pay(step, owner),
+                Phase::Idle => self.deliver_hints(step, owner),
                 Phase::Sent => self.window_lost(step, owner),
-                Phase::Loading | Phase::Forgetting => {}
+                Phase::Loading | Phase::Removing => {}
             }
         }
     }

@@ -5,8 +5,8 @@
 //! do not own the key, which may include itself. A hint on an owner never counts towards the quorum, because that node
 //! would count twice.
 
-use super::KeepFor;
-use crate::cluster::Standing;
+use super::HintWaiter;
+use crate::cluster::MemberState;
 use crate::coordinator::quorum::{OWNERS_MAX, Spread};
 use crate::model::id::{Key, NodeId};
 use crate::model::version::{Version, value_digest};
@@ -20,21 +20,21 @@ use alloc::vec::Vec;
 
 impl Node {
     /// Whether `node` is this node, or is linked and alive according to gossip.
-    pub(crate) fn is_there(&self, node: NodeId) -> bool {
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         node == self.me || self.is_linked(node) && self.is_alive(node)
     }
 
     /// Whether a node may act as a fallback node. A leaving member may not, because the hints would delay its removal.
-    fn stays(&self, node: NodeId) -> bool {
-        self.state.members.get(&node).is_some_and(|member| member.standing != Standing::Leaving)
+    fn can_be_fallback(&self, node: NodeId) -> bool {
+        self.state.members.get(&node).is_some_and(|member| member.state != MemberState::Leaving)
     }
 
     /// The candidate fallback nodes for these owners. This node comes first, as its disk is nearest. The others rotate.
-    pub(crate) fn stand_ins(&self, owners: &[NodeId]) -> Vec<NodeId> {
-        let may = |node: &NodeId| !owners.contains(node) && self.stays(*node) && self.is_there(*node);
+    pub(crate) fn fallback_nodes(&self, owners: &[NodeId]) -> Vec<NodeId> {
+        let may = |node: &NodeId| !owners.contains(node) && self.can_be_fallback(*node) && self.is_reachable(*node);
         let mut all: Vec<NodeId> = self.state.members.keys().copied().filter(may).collect();
-        let turn = self.serial.last() as usize % all.len().max(1);
-        all.rotate_left(turn);
+        let rotation = self.serial.last() as usize % all.len().max(1);
+        all.rotate_left(rotation);
         all.sort_by_key(|node| *node != self.me);
         all.truncate(OWNERS_MAX);
         all
@@ -48,23 +48,23 @@ impl Node {
     pub(crate) fn spread(
         &self,
         owners: &[NodeId],
-        stand_ins: &[NodeId],
+        fallbacks: &[NodeId],
         zones_min: Option<u8>,
     ) -> Result<(Spread, Vec<u8>), OpError> {
         let Some(zones_min) = zones_min.filter(|min| *min > 1) else {
-            return Ok((Spread::default(), alloc::vec![0; stand_ins.len()]));
+            return Ok((Spread::default(), alloc::vec![0; fallbacks.len()]));
         };
-        let all: Vec<NodeId> = owners.iter().chain(stand_ins).copied().collect();
+        let all: Vec<NodeId> = owners.iter().chain(fallbacks).copied().collect();
         let name = |node: &NodeId| self.state.members.get(node).map(|m| &*m.zone).filter(|zone| !zone.is_empty());
         let zone = |i: usize| {
             let own = name(&all[i]);
             all[..i].iter().position(|other| own.is_some() && name(other) == own).unwrap_or(i) as u8
         };
         let ids: Vec<u8> = (0..all.len()).map(zone).collect();
-        let there = ids.iter().collect::<BTreeSet<_>>().len();
-        if there < usize::from(zones_min) {
+        let zone_count = ids.iter().collect::<BTreeSet<_>>().len();
+        if zone_count < usize::from(zones_min) {
             return Err(OpError::Invalid(format!(
-                "node_confirms is {zones_min}, but the nodes that could confirm are in {there} zones; ask for fewer"
+                "node_confirms is {zones_min}, but the nodes that could confirm are in {zone_count} zones; ask for fewer"
             )));
         }
         let mut zones = [0; OWNERS_MAX];
@@ -73,42 +73,43 @@ impl Node {
     }
 
     /// Sends a sloppy write to as many fallback nodes as its quorum lacks.
-    pub(crate) fn call_stand_ins(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let is_open = |op: &&Op| op.waiter != Waiter::Nobody;
+    pub(crate) fn call_fallbacks(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let is_open = |op: &&Op| op.waiter != Waiter::Replied;
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag).filter(is_open) else { return };
         if !op.is_sloppy() {
             return;
         }
-        let may = |node: &NodeId| self.stays(*node) && self.is_there(*node);
-        let there: BTreeSet<NodeId> = self.state.members.keys().copied().filter(may).collect();
+        let may = |node: &NodeId| self.can_be_fallback(*node) && self.is_reachable(*node);
+        let available: BTreeSet<NodeId> = self.state.members.keys().copied().filter(may).collect();
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
-        for (node, owner) in op.call_stand_ins(|node| there.contains(&node)) {
-            self.figures.stand_ins += 1;
-            self.ask_stand_in(step, tag, node, owner);
+        for (node, owner) in op.choose_fallbacks(|node| available.contains(&node)) {
+            self.stats.fallbacks += 1;
+            self.send_to_fallback(step, tag, node, owner);
         }
     }
 
-    fn ask_stand_in(&mut self, step: &mut Step<'_>, tag: Tag, node: NodeId, owner: NodeId) {
+    fn send_to_fallback(&mut self, step: &mut Step<'_>, tag: Tag, node: NodeId, owner: NodeId) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let (key, version, past, durability) = (op.key.clone(), op.version.clone(), op.past.clone(), op.durability);
-        let table = op.table;
+        let (key, version, superseded, durability) =
+            (op.key.clone(), op.version.clone(), op.superseded.clone(), op.durability);
+        let ring_digest = op.ring_digest;
         if node != self.me {
-            self.send(step, node, Message::Keep { tag, owner, key, version, past, table, durability });
+            self.send(step, node, Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability });
             return;
         }
         let id = self.hint_id(owner, &key, &version);
-        let hint = Hint { id, key, version, past, counted: true };
-        if let Err(refused) = self.keep_hint(step, hint, durability, KeepFor::Own(tag)) {
-            self.written(step, tag, node, &WriteOutcome::Refused(refused));
+        let hint = Hint { id, key, version, superseded, counted: true };
+        if let Err(refused) = self.store_hint(step, hint, durability, HintWaiter::Own(tag)) {
+            self.on_written(step, tag, node, &WriteOutcome::Refused(refused));
         }
     }
 
     /// Sends a write again to a fallback node that has reconnected without answering.
-    pub(crate) fn ask_stand_ins_again(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
+    pub(crate) fn resend_to_fallback(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let owner = op.unanswered_stand_ins().find(|(node, _)| *node == peer).map(|(_, owner)| owner);
+        let owner = op.unanswered_fallbacks().find(|(node, _)| *node == peer).map(|(_, owner)| owner);
         if let Some(owner) = owner {
-            self.ask_stand_in(step, tag, peer, owner);
+            self.send_to_fallback(step, tag, peer, owner);
         }
     }
 
@@ -119,45 +120,45 @@ impl Node {
     }
 
     /// Serves a coordinator's request to store a hint as the fallback node for an owner.
-    pub(crate) fn keep_asked(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
-        let Message::Keep { tag, owner, key, version, past, durability, .. } = message else { return };
-        let whose = KeepFor::Peer { node: from, tag };
-        if !self.takes(version.epoch) {
-            self.answer_keep(step, whose, WriteOutcome::StaleEpoch { current: self.state.epoch });
+    pub(crate) fn serve_store_hint(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
+        let Message::StoreHint { tag, owner, key, version, superseded, durability, .. } = message else { return };
+        let waiter = HintWaiter::Peer { node: from, tag };
+        if !self.accepts_epoch(version.epoch) {
+            self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current: self.state.epoch });
             return;
         }
         if self.incarnation.0 == 0 {
             // Without an incarnation this node does not know yet which timestamps it has reported as drained.
-            self.answer_keep(step, whose, WriteOutcome::Refused(Refused::Busy));
+            self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }
-        if version.written <= self.promised() {
-            self.answer_keep(step, whose, WriteOutcome::StaleStamp { latest: self.promised() });
+        if version.written <= self.promised_clock() {
+            self.answer_store_hint(step, waiter, WriteOutcome::StaleTimestamp { latest: self.promised_clock() });
             return;
         }
         let verdict = if self.is_from_future(step.now, from, version.written) {
-            Err(Refused::StampFromFuture)
+            Err(Refused::TimestampFromFuture)
         } else {
-            self.may_stand_in(owner, &key, &version)
+            self.check_fallback(owner, &key, &version)
         };
         let id = self.hint_id(owner, &key, &version);
-        let hint = Hint { id, key, version, past, counted: true };
+        let hint = Hint { id, key, version, superseded, counted: true };
         let (sent_in, current) = (hint.version.epoch, self.state.epoch);
-        match verdict.and_then(|()| self.keep_hint(step, hint, durability, whose)) {
+        match verdict.and_then(|()| self.store_hint(step, hint, durability, waiter)) {
             Ok(()) => {}
             // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
             Err(Refused::NotOwner) if sent_in < current => {
-                self.answer_keep(step, whose, WriteOutcome::StaleEpoch { current });
+                self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current });
             }
-            Err(refused) => self.answer_keep(step, whose, WriteOutcome::Refused(refused)),
+            Err(refused) => self.answer_store_hint(step, waiter, WriteOutcome::Refused(refused)),
         }
     }
 
     /// Checks that this node may store the hint, and will be able to deliver it.
-    fn may_stand_in(&mut self, owner: NodeId, key: &Key, version: &Version) -> Result<(), Refused> {
+    fn check_fallback(&mut self, owner: NodeId, key: &Key, version: &Version) -> Result<(), Refused> {
         let damaged = value_digest(version.value.as_deref()) != version.digest;
         if damaged || key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
-            self.figures.nonsense += 1;
+            self.stats.invalid_messages += 1;
             return Err(Refused::Damaged);
         }
         if !self.state.keyspaces.contains_key(&key.keyspace) {
@@ -165,16 +166,16 @@ impl Node {
         }
         let copies = self.state.copies_max(key.keyspace);
         let partition = key.place(self.state.partition_bits).partition;
-        let may = owner != self.me && self.stays(self.me) && self.state.holds(owner, partition, copies);
+        let may = owner != self.me && self.can_be_fallback(self.me) && self.state.holds(owner, partition, copies);
         if may { Ok(()) } else { Err(Refused::NotOwner) }
     }
 
     /// Reports to the waiting write whether its hint was stored.
-    pub(crate) fn answer_keep(&mut self, step: &mut Step<'_>, whose: KeepFor, outcome: WriteOutcome) {
-        match whose {
-            KeepFor::Nobody => {}
-            KeepFor::Own(tag) => self.written(step, tag, self.me, &outcome),
-            KeepFor::Peer { node, tag } => self.send(step, node, Message::Written { tag, outcome }),
+    pub(crate) fn answer_store_hint(&mut self, step: &mut Step<'_>, waiter: HintWaiter, outcome: WriteOutcome) {
+        match waiter {
+            HintWaiter::None => {}
+            HintWaiter::Own(tag) => self.on_written(step, tag, self.me, &outcome),
+            HintWaiter::Peer { node, tag } => self.send(step, node, Message::Written { tag, outcome }),
         }
     }
 }

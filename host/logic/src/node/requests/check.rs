@@ -1,6 +1,6 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
-use super::plugin::quarantine;
+use super::plugin::check_quarantine;
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId};
 use crate::model::time::Now;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 impl Node {
     /// Rejects a request that is invalid, or for which the node has no capacity.
-    pub(crate) fn check(&self, request: &Request) -> Result<(), OpError> {
+    pub(crate) fn check_request(&self, request: &Request) -> Result<(), OpError> {
         if self.state.ring.is_none() {
             let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
             return Err(OpError::Forming { joined, expected });
@@ -36,7 +36,7 @@ impl Node {
             Operation::Get { key } => self.check_plain(key).and_then(|()| self.check_key(request, key)),
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, ("the operation", operation)),
-            Operation::View { key, question } => self.check_typed(request, key, ("the question", question)),
+            Operation::View { key, query } => self.check_typed(request, key, ("the question", query)),
             Operation::List(listing) if listing.limit == 0 => {
                 Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
             }
@@ -47,7 +47,7 @@ impl Node {
 
     /// Checks that this node may coordinate writes: it has an incarnation, and its clock agrees with its peers.
     pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
-        if self.incarnation.0 == 0 || !self.hears_clocks() {
+        if self.incarnation.0 == 0 || !self.can_check_clock() {
             return Err(OpError::NotAdmitted);
         }
         self.clock_off(now).map_or(Ok(()), |offset_ms| Err(OpError::ClockOff { offset_ms }))
@@ -151,7 +151,7 @@ impl Node {
             )));
         }
         self.check_quorum(request, span.keyspace)?;
-        if show == Show::Values { quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
+        if show == Show::Values { check_quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
     }
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {

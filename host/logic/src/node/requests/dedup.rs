@@ -19,7 +19,7 @@
 //! long as receipts are kept: a former owner may have applied the operation. The receipts of a removed member are lost.
 //! It counts as a replica that does not answer, for operations that are older than its removal.
 
-use crate::cluster::{Keyspace, State, TableDigest};
+use crate::cluster::{Keyspace, RingDigest, State};
 use crate::coordinator::retry::RequestId;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::context::Context;
@@ -27,11 +27,11 @@ use crate::model::id::{Dot, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::owner::WriteAsked;
+use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
-use crate::protocol::job::{Apply, Deed};
+use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,15 +42,15 @@ use bytes::Bytes;
 /// A longer gap between two ticks means that the process was paused. Gossip takes longer than this to declare it dead.
 const PAUSE_US: MonoUs = 1_500_000;
 /// How long after a pause a node treats operations as retries. They may have waited in its socket buffers.
-const WARY_US: MonoUs = 10_000_000;
+const AFTER_PAUSE_US: MonoUs = 10_000_000;
 /// How long a coordinator waits before it asks a replica again.
-const ASK_AGAIN_US: MonoUs = 100_000;
+const RETRY_INTERVAL_US: MonoUs = 100_000;
 /// The maximum number of claims of one retry. It claims again when a concurrent retry has a later claim.
 const CLAIMS_MAX: u8 = 3;
 
 /// A retry of an operation on a data type, while its coordinator asks the replicas for a receipt.
 #[derive(Debug)]
-pub(crate) struct RecallOp {
+pub(crate) struct DedupOp {
     request: Request,
     key: Key,
     operation: Bytes,
@@ -59,12 +59,12 @@ pub(crate) struct RecallOp {
     /// The number of claims that this retry has made.
     claims: u8,
     /// Replicas that have not answered.
-    open: BTreeSet<NodeId>,
+    unanswered: BTreeSet<NodeId>,
 }
 
 /// The result of asking the replicas about the earlier attempts of an operation.
 #[derive(Clone, Debug)]
-pub(crate) struct Recalled {
+pub(crate) struct DedupResult {
     /// The claim under which the retry may be applied.
     pub(crate) claim: Hlc,
     /// If a replica has a receipt: the dot of a version that contains the operation, and that replica's record.
@@ -79,13 +79,13 @@ pub(crate) struct Claims {
     latest: BTreeMap<ReceiptId, Hlc>,
     order: VecDeque<ReceiptId>,
     /// The current ring digest, and when this process first saw it. The ring may have changed just before its start.
-    tables: (TableDigest, MonoUs),
+    ring: (RingDigest, MonoUs),
     /// Members that are unreachable or were removed recently, and since when.
     away: BTreeMap<NodeId, MonoUs>,
     /// The time of the last tick.
-    ran: MonoUs,
+    last_tick: MonoUs,
     /// Until this time, after a pause, all operations are treated as retries.
-    wary_until: MonoUs,
+    dedup_until: MonoUs,
     /// When a link to a peer last came up.
     linked: MonoUs,
 }
@@ -94,8 +94,8 @@ impl Claims {
     /// Keeps at most `max` claims, and at least one.
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
-        let tables = (TableDigest::default(), 0);
-        Self { max: max.max(1), latest, order, tables, away, ran: 0, wary_until: 0, linked: 0 }
+        let ring = (RingDigest::default(), 0);
+        Self { max: max.max(1), latest, order, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
 
     /// Records the claim of an attempt. Fails with the existing claim if that is later.
@@ -128,35 +128,35 @@ const fn made_ms(id: RequestId) -> Option<u64> {
     if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
 }
 
-impl RecallOp {
+impl DedupOp {
     /// The error at the deadline.
     pub(crate) fn timed_out(&self) -> OpError {
-        OpError::EarlierAttempt { silent: self.open.iter().copied().collect() }
+        OpError::EarlierAttempt { silent: self.unanswered.iter().copied().collect() }
     }
 }
 
 impl Node {
     /// Records the removed members and the ring change of a new cluster state.
-    pub(crate) fn recall_cluster(&mut self, step: &Step<'_>, before: &State) {
+    pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
         // At startup all removals look new, so skip those that are older than the lifetime of receipts.
         let (starts, now) = (before.cluster == 0, step.now);
-        let is_past = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
+        let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
-        for node in gone.filter(|node| !starts || !is_past(**node)) {
+        for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.away.entry(*node).or_insert(now.mono_us);
         }
-        let tables = self.tables.of(self.state.epoch);
-        if self.claims.tables.0 != tables {
-            self.claims.tables = (tables, step.now.mono_us);
+        let ring_digest = self.ring_digests.of(self.state.epoch);
+        if self.claims.ring.0 != ring_digest {
+            self.claims.ring = (ring_digest, step.now.mono_us);
         }
     }
 
     /// Detects a pause of this process, and tracks since when each member is unreachable.
-    pub(crate) fn recall_tick(&mut self, step: &Step<'_>) {
-        let (now, ran) = (step.now.mono_us, self.claims.ran);
-        self.claims.ran = now;
-        if ran != 0 && now > ran + PAUSE_US {
-            self.claims.wary_until = now + WARY_US;
+    pub(crate) fn dedup_tick(&mut self, step: &Step<'_>) {
+        let (now, last_tick) = (step.now.mono_us, self.claims.last_tick);
+        self.claims.last_tick = now;
+        if last_tick != 0 && now > last_tick + PAUSE_US {
+            self.claims.dedup_until = now + AFTER_PAUSE_US;
         }
         let is_away = |node: &NodeId| *node != self.me && !self.is_alive(*node) && !self.is_linked(*node);
         let away: BTreeSet<NodeId> = self.state.members.keys().copied().filter(is_away).collect();
@@ -168,22 +168,22 @@ impl Node {
     }
 
     /// Records that a link to a peer came up.
-    pub(crate) fn recall_link(&mut self, step: &Step<'_>) {
+    pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
 
     /// Whether peers may have considered this node dead while an operation that started at `begun` waited here.
-    fn is_wary(&self, step: &Step<'_>, begun: MonoUs) -> bool {
-        let Claims { ran, wary_until, linked, .. } = self.claims;
-        let resumes = ran != 0 && step.now.mono_us > ran + PAUSE_US;
-        resumes || step.now.mono_us < wary_until || begun < linked
+    fn may_have_seemed_dead(&self, step: &Step<'_>, begun: MonoUs) -> bool {
+        let Claims { last_tick, dedup_until, linked, .. } = self.claims;
+        let resumes = last_tick != 0 && step.now.mono_us > last_tick + PAUSE_US;
+        resumes || step.now.mono_us < dedup_until || begun < linked
     }
 
     /// The nodes that may have applied an operation on `key` that the client created at `made_ms` (Unix time).
     fn may_have_applied(&self, step: &Step<'_>, key: &Key, made_ms: Option<u64>) -> BTreeSet<NodeId> {
         let partition = key.place(self.state.partition_bits).partition;
-        let mut nodes: BTreeSet<NodeId> = self.state.tables(partition, key.keyspace).all().into_iter().collect();
-        if step.now.mono_us < self.claims.tables.1 + KEPT_MS * 1_000 {
+        let mut nodes: BTreeSet<NodeId> = self.state.owners_of(partition, key.keyspace).all().into_iter().collect();
+        if step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000 {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
@@ -199,7 +199,7 @@ impl Node {
     }
 
     /// Returns the receipt id if the operation may be a retry whose outcome this node does not know.
-    pub(crate) fn must_recall(
+    pub(crate) fn needs_dedup(
         &self,
         step: &Step<'_>,
         request: &Request,
@@ -207,12 +207,12 @@ impl Node {
         begun: MonoUs,
     ) -> Option<ReceiptId> {
         let id = ReceiptId::of(request.request_id?, key, operation);
-        let again = request.retried || self.is_wary(step, begun) || !self.claims.allows(id, Hlc::ZERO);
-        (again && !self.memory.can_answer(request.request_id?)).then_some(id)
+        let again = request.retried || self.may_have_seemed_dead(step, begun) || !self.claims.allows(id, Hlc::ZERO);
+        (again && !self.request_ids.can_answer(request.request_id?)).then_some(id)
     }
 
     /// Starts to ask all replicas whether an earlier attempt of the operation was applied.
-    pub(crate) fn start_recall(
+    pub(crate) fn start_dedup(
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
@@ -231,87 +231,93 @@ impl Node {
                 KEPT_MS / 60_000
             )));
         }
-        let op = RecallOp { request, key, operation, id, claim: Hlc::ZERO, claims: 0, open: BTreeSet::new() };
-        let (tag, bytes) = (self.tag(), op.request.bytes());
-        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Recall(op) });
-        self.claim(step, tag, Hlc::ZERO);
+        let op = DedupOp { request, key, operation, id, claim: Hlc::ZERO, claims: 0, unanswered: BTreeSet::new() };
+        let (tag, bytes) = (self.next_tag(), op.request.bytes());
+        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Dedup(op) });
+        self.start_claim(step, tag, Hlc::ZERO);
         Ok(())
     }
 
     /// Sends all replicas a claim greater than `above`. It gets a new tag, so answers to an earlier claim are ignored.
-    fn claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
-        let claim = self.stamp(step.now, above);
-        let Some(mut taken) = self.remove(tag) else { return };
-        if let Kind::Recall(op) = &mut taken.kind {
-            op.open = self.may_have_applied(step, &op.key, op.request.request_id.and_then(made_ms));
+    fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
+        let claim = self.timestamp(step.now, above);
+        let Some(mut taken) = self.remove_op(tag) else { return };
+        if let Kind::Dedup(op) = &mut taken.kind {
+            op.unanswered = self.may_have_applied(step, &op.key, op.request.request_id.and_then(made_ms));
             (op.claim, op.claims) = (claim, op.claims + 1);
         }
-        let tag = self.tag();
-        self.insert(tag, taken);
-        self.recall_again(step, tag);
+        let tag = self.next_tag();
+        self.insert_op(tag, taken);
+        self.send_claim(step, tag);
     }
 
     /// Sends the claim to the replicas that have not answered. A timer repeats this, as answers get lost and replicas
     /// can be busy.
-    pub(crate) fn recall_again(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get(&tag) else { return };
+    pub(crate) fn send_claim(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
-        self.hedges.insert((step.now.mono_us + ASK_AGAIN_US, tag));
+        self.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
         // Ask this node last, because its immediate answer may end the claim.
-        let mut replicas: Vec<NodeId> = op.open.iter().copied().collect();
+        let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.me);
         for replica in replicas {
             if replica != self.me {
-                self.send(step, replica, Message::Recall { tag, key: key.clone(), id, claim });
-            } else if let Err(outcome) = self.recall_here(step, JobFor::Own(tag), key.clone(), (id, claim)) {
-                self.recalled(step, tag, self.me, &outcome);
+                self.send(step, replica, Message::Dedup { tag, key: key.clone(), id, claim });
+            } else if let Err(outcome) = self.dedup_local(step, JobFor::Own(tag), key.clone(), (id, claim)) {
+                self.dedup_answered(step, tag, self.me, &outcome);
             }
         }
     }
 
     /// Serves a coordinator's deduplication request.
-    pub(crate) fn recall_asked(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
-        if let Err(outcome) = self.recall_here(step, JobFor::Peer { node: from, tag }, key, of) {
+    pub(crate) fn serve_dedup(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
+        if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, key, of) {
             self.send(step, from, Message::Written { tag, outcome });
         }
     }
 
     /// Records the claim and looks up the receipt. The lookup is a write job, so it runs after all queued writes.
-    fn recall_here(
+    fn dedup_local(
         &mut self,
         step: &mut Step<'_>,
-        whose: JobFor,
+        origin: JobFor,
         key: Key,
         (id, claim): (ReceiptId, Hlc),
     ) -> Result<(), WriteOutcome> {
-        self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleStamp { latest })?;
+        self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));
         }
         // If this node does not know the keyspace yet, it has applied nothing there.
         let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
-        let policy = policy.ok_or(WriteOutcome::Recalled(None))?;
+        let policy = policy.ok_or(WriteOutcome::DedupAnswer(None))?;
         let (dot, epoch) = (Dot::default(), self.state.epoch);
         let version = Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None };
-        let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
-        let asked = WriteAsked::plain(key, version, Context::default(), false, Durability::Os);
-        self.write_here(step, whose, WriteAsked { apply, receipt: Some(id), ..asked }, policy);
+        let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+        let write = OwnerWrite::plain(key, version, Context::default(), false, Durability::Os);
+        self.write_local(step, origin, OwnerWrite { apply, receipt: Some(id), ..write }, policy);
         Ok(())
     }
 
     /// Handles a replica's answer to a claim. Returns false if `tag` does not belong to a [`DedupOp`].
-    pub(crate) fn recalled(&mut self, step: &mut Step<'_>, tag: Tag, replica: NodeId, outcome: &WriteOutcome) -> bool {
-        let Some(Op { kind: Kind::Recall(op), .. }) = self.ops.get_mut(&tag) else { return false };
+    pub(crate) fn dedup_answered(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        replica: NodeId,
+        outcome: &WriteOutcome,
+    ) -> bool {
+        let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return false };
         match outcome {
-            WriteOutcome::Recalled(Some(known)) => self.go_on_recalled(step, tag, Some(known.clone())),
-            WriteOutcome::Recalled(None) => {
-                op.open.remove(&replica);
-                if op.open.is_empty() {
-                    self.go_on_recalled(step, tag, None);
+            WriteOutcome::DedupAnswer(Some(known)) => self.finish_dedup(step, tag, Some(known.clone())),
+            WriteOutcome::DedupAnswer(None) => {
+                op.unanswered.remove(&replica);
+                if op.unanswered.is_empty() {
+                    self.finish_dedup(step, tag, None);
                 }
             }
-            WriteOutcome::StaleStamp { latest } if op.claims < CLAIMS_MAX => self.claim(step, tag, *latest),
-            WriteOutcome::StaleStamp { .. } => {
+            WriteOutcome::StaleTimestamp { latest } if op.claims < CLAIMS_MAX => self.start_claim(step, tag, *latest),
+            WriteOutcome::StaleTimestamp { .. } => {
                 self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
             // The timer will ask this replica again.
@@ -321,15 +327,15 @@ impl Node {
     }
 
     /// Ends the deduplication, and starts the quorum read of the operation.
-    fn go_on_recalled(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
-        let Some(Op { waiter, deadline, kind: Kind::Recall(op), .. }) = self.remove(tag) else { return };
-        let recalled = Recalled { claim: op.claim, known };
+    fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
+        let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
+        let dedup = DedupResult { claim: op.claim, known };
         // The request now needs one more operation, for its quorum read.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })
         } else {
-            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.operation), Some(recalled))
+            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.operation), Some(dedup))
         };
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));

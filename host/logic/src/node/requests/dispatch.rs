@@ -1,6 +1,6 @@
 //! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
-use super::plugin::{Before, PluginCall, unsure};
+use super::plugin::{EarlierAttempt, PluginCall, prefer_unknown};
 use super::write::Update;
 use crate::cluster::Keyspace;
 use crate::coordinator::batch::BatchOp;
@@ -26,10 +26,10 @@ pub(crate) enum Route {
 
 impl Node {
     /// Handles a request from a client, or one that another node has forwarded. The waiter gets exactly one reply.
-    pub(crate) fn ask(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
-        let unknown = self.unknown_before(&request);
-        if let Err(error) = self.check(&request).and_then(|()| self.start(step, waiter, request)) {
-            self.reply(step, waiter, Err(unsure(unknown, error)));
+    pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
+        let unknown = self.unknown_if_retry(&request);
+        if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, waiter, request)) {
+            self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
         }
     }
 
@@ -38,7 +38,7 @@ impl Node {
     }
 
     /// Starts a checked request. `Ok` means that the waiter has its reply, or that a running operation will send it.
-    fn start(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
+    fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
         let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
         if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())
@@ -55,8 +55,8 @@ impl Node {
             Operation::Delete { key } => self.start_write(step, client, request, key, Update::Delete),
             Operation::Get { key } => self.start_get(step, client, request, key),
             Operation::Apply { key, operation } => self.start_apply(step, client, request, key, operation),
-            Operation::View { key, question } => {
-                self.start_guest(step, client, request.clone(), key.clone(), PluginCall::View(question.clone()))
+            Operation::View { key, query } => {
+                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::View(query.clone()))
             }
             Operation::Batch { items } => {
                 self.start_batch(step, client, request, items);
@@ -84,9 +84,9 @@ impl Node {
         let (is_causal, reads) = (self.keyspace(key.keyspace)?.policy().causal, request.operation.reads());
         let place @ (keyspace, partition) = self.place_of(key);
         let is_owner = self.state.holds(self.me, partition, self.state.copies_max(keyspace));
-        match self.done_before(request, is_owner) {
-            Some(Before::Handed) if !is_forwarded => return Ok(Route::Forward(place)),
-            Some(_) => return Err(self.forward_unknown(request)),
+        match self.earlier_attempt(request, is_owner) {
+            Some(EarlierAttempt::Forwarded) if !is_forwarded => return Ok(Route::Forward(place)),
+            Some(_) => return Err(self.unknown_outcome(request)),
             None => {}
         }
         // In a causal keyspace only an owner can allocate the dot of a write.
@@ -95,7 +95,8 @@ impl Node {
             // If this node is not an owner, it and the sender have different rings. A third hop would not help.
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
-        let reaches_owner = || self.state.tables(partition, keyspace).all().iter().any(|owner| self.is_there(*owner));
+        let reaches_owner =
+            || self.state.owners_of(partition, keyspace).all().iter().any(|owner| self.is_reachable(*owner));
         // Fallback nodes can store a sloppy write without any owner.
         let is_local = is_owner || request.sloppy && !reads && !needs_owner && !reaches_owner();
         Ok(if is_local { Route::Local } else { Route::Forward(place) })
@@ -107,16 +108,16 @@ impl Node {
     }
 
     /// The latest timestamp of a key that the request's session has seen; zero without a session.
-    pub(crate) fn session_floor(&self, request: &Request, key: &Key) -> Hlc {
-        request.session.as_ref().map_or(Hlc::ZERO, |session| session.floor(&self.state, key))
+    pub(crate) fn session_timestamp(&self, request: &Request, key: &Key) -> Hlc {
+        request.session.as_ref().map_or(Hlc::ZERO, |session| session.timestamp_min(&self.state, key))
     }
 
     fn start_get(&mut self, step: &mut Step<'_>, client: Client, request: &Request, key: &Key) -> Result<(), OpError> {
         if self.keyspace(key.keyspace)?.policy().role.sees_values() {
-            return self.start_guest(step, client, request.clone(), key.clone(), PluginCall::Merge);
+            return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Merge);
         }
-        let floor = self.session_floor(request, key);
-        self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), floor)
+        let timestamp_min = self.session_timestamp(request, key);
+        self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), timestamp_min)
     }
 
     /// Starts an operation on a data type. For a possible retry, the replicas are first asked about earlier attempts.
@@ -128,10 +129,10 @@ impl Node {
         key: &Key,
         operation: &Bytes,
     ) -> Result<(), OpError> {
-        let retry = self.must_recall(step, request, (key, operation), step.now.mono_us);
+        let retry = self.needs_dedup(step, request, (key, operation), step.now.mono_us);
         let (request, key, operation) = (request.clone(), key.clone(), operation.clone());
         match retry {
-            Some(id) => self.start_recall(step, client, request, (key, operation), id),
+            Some(id) => self.start_dedup(step, client, request, (key, operation), id),
             None => self.read_for_apply(step, client, request, (key, operation), None),
         }
     }
@@ -139,8 +140,8 @@ impl Node {
     /// Starts each item of a batch as a request of its own, and collects their replies.
     fn start_batch(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, batch: &Request, items: &[Item]) {
         let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
-        let tag = self.tag();
-        self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
+        let tag = self.next_tag();
+        self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
         for (Item { key, value, context, expires_ms }, item) in items.iter().cloned().zip(0..) {
             let operation = match value {
                 Some(value) => Operation::Put { key, value },
@@ -155,7 +156,7 @@ impl Node {
             let request =
                 Request { operation, deadline_ms, request_id, context, ttl_ms, expires_ms, session, ..*batch };
             let waiter = Waiter::Item { batch: tag, item };
-            if let Err(error) = self.start(step, waiter, request) {
+            if let Err(error) = self.start_request(step, waiter, request) {
                 self.reply(step, waiter, Err(error));
             }
         }

@@ -13,8 +13,8 @@ use alloc::collections::BTreeSet;
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 /// Whether the error means that the owner wrote nothing, and that another owner may succeed.
-const fn may_others(error: &OpError) -> bool {
-    matches!(error, OpError::NotNamed { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
+const fn is_local_failure(error: &OpError) -> bool {
+    matches!(error, OpError::NoDot { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
 }
 
 impl Node {
@@ -30,11 +30,11 @@ impl Node {
         mut tried: BTreeSet<NodeId>,
     ) -> Result<(), OpError> {
         self.keyspace(keyspace)?;
-        let owners = self.state.tables(partition, keyspace).read;
+        let owners = self.state.owners_of(partition, keyspace).read;
         // Spread requests over the owners. A request id selects a fixed owner, which can then deduplicate retries.
-        let turn = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
-        let turn = turn as usize;
-        let (before, after) = owners.split_at(turn);
+        let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
+        let rotation = rotation as usize;
+        let (before, after) = owners.split_at(rotation);
         let level = request.level();
         if level > 0 && owners.iter().all(|owner| self.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
@@ -49,50 +49,53 @@ impl Node {
         let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
         let typed = matches!(request.operation, Operation::Apply { .. });
         let id = request.request_id.filter(|_| typed);
-        let mut before = id.and_then(|id| self.handed.to(id));
-        if self.owners_recall() && before.take().is_some() {
+        let mut before = id.and_then(|id| self.forwarded_ops.owner_of(id));
+        if self.owners_dedup() && before.take().is_some() {
             request.retried = true;
         }
-        let (to, incarnation, again) = match (before, to) {
+        let (to, incarnation, is_retry) = match (before, to) {
             (Some((node, incarnation)), _) if self.is_linked(node) => (node, incarnation, true),
-            (Some(_), _) => return Err(self.forward_unknown(&request)),
+            (Some(_), _) => return Err(self.unknown_outcome(&request)),
             (None, to) => {
                 let to = to.ok_or(OpError::NoOwner)?;
                 let incarnation = self.state.members.get(&to).filter(|_| id.is_some()).map(|member| member.incarnation);
                 (to, incarnation.unwrap_or(Incarnation(0)), false)
             }
         };
-        id.into_iter().for_each(|id| self.handed.hand(id, (to, incarnation)));
+        id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
         tried.insert(to);
-        self.figures.forwards += 1;
-        let tag = self.tag();
+        self.stats.forwards += 1;
+        let tag = self.next_tag();
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         let message = Message::Forward { tag, request: request.clone(), remaining_ms, incarnation };
         let bytes = request.bytes();
-        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, place, tried, again } });
+        self.insert_op(
+            tag,
+            Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, place, tried, is_retry } },
+        );
         self.send(step, to, message);
         Ok(())
     }
 
     /// Whether every owner can find out the outcome of an earlier attempt of an operation ([`super::dedup`]).
-    fn owners_recall(&self) -> bool {
+    fn owners_dedup(&self) -> bool {
         self.state.level > 0
     }
 
     /// Handles the reply of the owner that a request was forwarded to.
-    pub(crate) fn forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
-        let Some(Op { kind: Kind::Forward { to, again, request, .. }, .. }) = self.ops.get(&tag) else { return };
-        let unknown = again.then(|| self.forward_unknown(request));
+    pub(crate) fn on_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
+        let Some(Op { kind: Kind::Forward { to, is_retry, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             _ if *to != from => {}
             // This attempt wrote nothing, but the earlier one may have. The outcome stays unknown.
-            Err(error) if unknown.is_some() && may_others(&error) => {
+            Err(error) if unknown.is_some() && is_local_failure(&error) => {
                 self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
             }
             // Nothing was written, so try another owner.
-            Err(error) if may_others(&error) => {
-                request.request_id.into_iter().for_each(|id| self.handed.forget(id));
-                self.forward_on(step, tag, true, error);
+            Err(error) if is_local_failure(&error) => {
+                request.request_id.into_iter().for_each(|id| self.forwarded_ops.forget(id));
+                self.forward_to_next(step, tag, true, error);
             }
             reply => self.finish(step, tag, reply),
         }
@@ -112,28 +115,29 @@ impl Node {
     /// Handles a broken link to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
-        let recalled = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();
-        let may = request.operation.reads() || self.owners_recall() && recalled();
-        let unknown = self.forward_unknown(request);
-        self.forward_on(step, tag, may, unknown);
+        let can_dedup = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();
+        let may_retry = request.operation.reads() || self.owners_dedup() && can_dedup();
+        let unknown = self.unknown_outcome(request);
+        self.forward_to_next(step, tag, may_retry, unknown);
     }
 
     /// Forwards the request to the next owner if `may_retry` is set and attempts remain. Otherwise fails it with
     /// `error`.
-    fn forward_on(&mut self, step: &mut Step<'_>, tag: Tag, may: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove(tag)
+    fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
+        let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove_op(tag)
         else {
             return;
         };
-        let again = may && tried.len() < FORWARD_ATTEMPTS_MAX;
-        let outcome = if again { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error) };
+        let tries_next = may_retry && tried.len() < FORWARD_ATTEMPTS_MAX;
+        let outcome =
+            if tries_next { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error) };
         if let Err(error) = outcome {
             self.reply(step, waiter, Err(error));
         }
     }
 
     /// The error for a request whose outcome is unknown, as when the owner that it was forwarded to does not reply.
-    pub(crate) fn forward_unknown(&self, request: &Request) -> OpError {
+    pub(crate) fn unknown_outcome(&self, request: &Request) -> OpError {
         let Some((keyspace, _)) = request.operation.place(self.state.partition_bits) else { return OpError::NoOwner };
         let write = !request.operation.reads();
         let (n, r, w) = self.keyspace(keyspace).map_or((0, 0, 0), |k| (k.n, k.r, k.w));

@@ -11,7 +11,7 @@ use crate::protocol::message::{ReadOutcome, Tag, WriteOutcome};
 
 /// How an operation ended. This decides whether it lingers, repairs owners or leaves hints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum After {
+pub(crate) enum Ending {
     Success,
     /// The operation timed out, so slow owners get no more time.
     Deadline,
@@ -19,7 +19,7 @@ pub(crate) enum After {
     Failure,
 }
 
-impl After {
+impl Ending {
     pub(crate) fn of(reply: &Reply) -> Self {
         match reply {
             Ok(_) => Self::Success,
@@ -31,18 +31,18 @@ impl After {
 
 impl Node {
     /// Ends an operation that has replied, or keeps it for the answers that may still arrive.
-    pub(crate) fn linger(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
+    pub(crate) fn linger(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
                 // Linger only if an unanswered owner is linked. An owner that reconnects meanwhile also gets the write.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
-                let stays = after != After::Deadline && op.holders() > 0 && op.unanswered().any(late);
+                let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
                 // The local store will still write the version. Hints and retries need the dot that it allocates.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
-            Kind::Read(op) if after == After::Success => {
+            Kind::Read(op) if ending == Ending::Success => {
                 let stays = op.unanswered().next().is_some();
                 (stays, self.limits.repair_after_ms, stays.then(|| op.bytes()))
             }
@@ -53,15 +53,15 @@ impl Node {
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
         // This must linger even beyond the limits: otherwise a retry would apply the operation a second time.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
-        self.repair(step, tag, after);
+        self.read_repair(step, tag, ending);
         if must || stays && !full {
-            self.stay(tag, step.now.mono_us + stay_ms * 1_000, bytes);
+            self.start_lingering(tag, step.now.mono_us + stay_ms * 1_000, bytes);
         } else {
-            self.lingered(step, tag, after);
+            self.end_op(step, tag, ending);
         }
     }
 
-    fn stay(&mut self, tag: Tag, until: u64, bytes: usize) {
+    fn start_lingering(&mut self, tag: Tag, until: u64, bytes: usize) {
         let Some(op) = self.ops.get_mut(&tag) else { return };
         self.deadlines.remove(&(op.deadline, tag));
         self.deadlines.insert((until, tag));
@@ -69,30 +69,30 @@ impl Node {
         self.ops_bytes -= op.bytes;
         self.lingering += 1;
         self.lingering_bytes += bytes;
-        (op.deadline, op.bytes, op.waiter) = (until, bytes, Waiter::Nobody);
+        (op.deadline, op.bytes, op.waiter) = (until, bytes, Waiter::Replied);
     }
 
     /// Removes a finished operation. For a write, stores hints for the owners that missed it.
-    pub(crate) fn lingered(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
+    pub(crate) fn end_op(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         if let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag)
             && op.is_allocating_dot()
         {
             self.remember_unknown(tag);
         }
-        self.owe(step, tag, after);
-        self.remove(tag);
+        self.create_hints(step, tag, ending);
+        self.remove_op(tag);
     }
 
     /// Records under its request id that a write has an unknown outcome, so that a retry continues it.
     fn remember_unknown(&mut self, tag: Tag) {
         if let Some(Op { kind: Kind::Write { op, request: Some(request) }, .. }) = self.ops.get(&tag) {
-            self.memory.end(*request, op.name(), &Err(op.timed_out()));
+            self.request_ids.end(*request, op.identity(), &Err(op.timed_out()));
         }
     }
 
     /// Extends the deadline of a write whose dot the local store is still allocating. Returns whether it did. Such a
     /// write waits without a time limit.
-    pub(crate) fn waits_for_name(&mut self, step: &Step<'_>, tag: Tag) -> bool {
+    pub(crate) fn waits_for_dot(&mut self, step: &Step<'_>, tag: Tag) -> bool {
         let until = step.now.mono_us + self.limits.hint_after_ms * 1_000;
         let Some(Op { kind: Kind::Write { op, .. }, deadline, .. }) = self.ops.get_mut(&tag) else { return false };
         if op.is_allocating_dot() {
@@ -106,26 +106,26 @@ impl Node {
     /// Handles an owner's answer to a write that has already replied.
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
-        if op.is_nameless() {
+        if op.lacks_dot() {
             // The client got a timeout. If the local store has allocated the dot, the other owners get hints.
-            op.late(owner, outcome);
+            op.answered_late(owner, outcome);
             self.remember_unknown(tag);
-            self.lingered(step, tag, After::Deadline);
-        } else if op.late(owner, outcome) {
+            self.end_op(step, tag, Ending::Deadline);
+        } else if op.answered_late(owner, outcome) {
             self.send_write(step, tag, Some(owner));
         } else if op.unanswered().next().is_none() {
-            self.lingered(step, tag, After::Success);
+            self.end_op(step, tag, Ending::Success);
         }
     }
 
     /// Handles an owner's answer to a read that has already replied.
     pub(crate) fn found_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
-        op.late(owner, outcome);
+        op.answered_late(owner, outcome);
         let done = op.unanswered().next().is_none();
-        self.repair(step, tag, After::Success);
+        self.read_repair(step, tag, Ending::Success);
         if done {
-            self.lingered(step, tag, After::Success);
+            self.end_op(step, tag, Ending::Success);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Coordinates the quorum read of one page of a range or a scan. [`crate::coordinator::list`] merges the owners' pages.
 
-use super::plugin::{quarantine, settled};
+use super::plugin::{check_quarantine, resolved};
 use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, Next};
@@ -11,7 +11,7 @@ use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
-use crate::protocol::job::{AskJob, Job, ListJob, Question, Told};
+use crate::protocol::job::{Job, ListJob, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
 use crate::protocol::page::{Listing, PageAsk, Show, Span};
 use crate::protocol::request::Request;
@@ -49,15 +49,15 @@ impl Node {
         // Owners whose release has no range reads are never asked. The others are enough for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
         let (spread, _) = self.spread(&owners, &[], quorum.1)?;
-        let op = ListOp::new(listing, owners, (needed, spread), policy).asked_for(quorum.0).without(&old);
+        let op = ListOp::new(listing, owners, (needed, spread), policy).with_quorum(quorum.0).without(&old);
         Ok(op.within(self.limits.page_bytes_max, self.limits.page_records_max))
     }
 
     pub(crate) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
         let Kind::List(list) = &op.kind else { return };
         let asks = list.unanswered();
-        let tag = self.tag();
-        self.insert(tag, op);
+        let tag = self.next_tag();
+        self.insert_op(tag, op);
         self.hedges.insert((step.now.mono_us + HEDGE_FACTOR * self.limits.hedge_after_ms * 1_000, tag));
         self.list_from(step, tag, asks);
     }
@@ -67,27 +67,27 @@ impl Node {
             let dead = !self.state.has_living(self.me);
             if owner != self.me {
                 let epoch = self.state.epoch;
-                let table = self.tables.of(epoch);
-                self.send(step, owner, Message::List { tag, epoch, table, ask });
-            } else if dead || self.is_closed_for(ask.span.place()) || self.may_lack(&ask.span) {
-                self.listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
+                let ring_digest = self.ring_digests.of(epoch);
+                self.send(step, owner, Message::List { tag, epoch, ring_digest, ask });
+            } else if dead || self.store_refuses(ask.span.place()) || self.span_may_lack_writes(&ask.span) {
+                self.on_listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
             } else {
-                let job = self.job(JobFor::Own(tag));
+                let job = self.new_job(JobFor::Own(tag));
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
             }
         }
     }
 
     /// Whether a local record in `span` may lack a write that this node has acknowledged.
-    pub(crate) fn may_lack(&self, span: &Span) -> bool {
+    pub(crate) fn span_may_lack_writes(&self, span: &Span) -> bool {
         let bits = self.state.partition_bits;
-        self.scrub.may_lack_writes_at(|key: &Key| span.holds(&key.engine_key(bits)))
+        self.scrub.may_lack_writes_at(|key: &Key| span.contains(&key.engine_key(bits)))
     }
 
     /// Handles an owner's answer to the request for a page.
-    pub(crate) fn listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
+    pub(crate) fn on_listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
-        if op.thinks() {
+        if op.awaits_plugin() {
             return;
         }
         if let PageOutcome::StaleEpoch { current } = outcome {
@@ -100,27 +100,27 @@ impl Node {
         }
         let next = op.answered(owner, outcome);
         let held = op.held_bytes();
-        if self.holds(tag, held) || matches!(next, Next::Lost(_)) {
-            self.list_on(step, tag, next);
+        if self.reserve_bytes(tag, held) || matches!(next, Next::Lost(_)) {
+            self.advance_list(step, tag, next);
         } else {
-            self.turn_away(step, tag);
+            self.reject_busy(step, tag);
         }
     }
 
     /// Carries out the next action of a page read.
-    pub(crate) fn list_on(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
+    pub(crate) fn advance_list(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
         match next {
             Next::Wait => {}
             Next::Ask(asks) => self.list_from(step, tag, asks),
             // The owners changed during the read, so its quorum does not count.
             Next::Read | Next::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
             Next::Lost(error) => self.finish(step, tag, Err(error)),
-            Next::Read => self.list_read(step, tag),
+            Next::Read => self.merge_pages(step, tag),
         }
     }
 
     /// Merges the pages of R owners and repairs stale owners. Then calls the keyspace's plugin if a key needs it.
-    fn list_read(&mut self, step: &mut Step<'_>, tag: Tag) {
+    fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;
         let Interval { found, stop, differing } = op.interval(step.resolve, step.now.wall_ms);
@@ -131,61 +131,65 @@ impl Node {
                 _ => self.repair_listed(step, policy, key, held),
             }
         }
-        let questions: Vec<Question> = found
+        let inputs: Vec<PluginInput> = found
             .iter()
-            .filter_map(|found| question(policy, show, &found.listed.key, &found.listed.versions))
+            .filter_map(|found| plugin_input(policy, show, &found.listed.key, &found.listed.versions))
             .collect();
-        if questions.is_empty() {
-            return self.list_taken(step, tag, found, stop);
+        if inputs.is_empty() {
+            return self.extend_page(step, tag, found, stop);
         }
         // The plugin may have been quarantined, released or upgraded during the read.
-        match self.keyspace(found[0].listed.key.keyspace).and_then(|keyspace| quarantine(keyspace).map(|()| keyspace)) {
+        match self
+            .keyspace(found[0].listed.key.keyspace)
+            .and_then(|keyspace| check_quarantine(keyspace).map(|()| keyspace))
+        {
             Err(error) => return self.finish(step, tag, Err(error)),
             Ok(keyspace) if keyspace.policy() != policy => return self.relist(step, tag),
             Ok(_) => {}
         }
         if self.disk_is_busy() {
-            return self.turn_away(step, tag);
+            return self.reject_busy(step, tag);
         }
-        let job = self.job(JobFor::Own(tag));
+        let job = self.new_job(JobFor::Own(tag));
         let Some(Op { deadline: until, kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let key = found[0].listed.key.clone();
-        op.keep(found, stop);
-        let question = Question::Many(questions);
-        step.out.push(Effect::Disk(Job::Ask(AskJob { job, key, code: policy.resolver, question, until: *until })));
+        op.suspend(found, stop);
+        let input = PluginInput::Many(inputs);
+        step.out.push(Effect::Disk(Job::Plugin(PluginJob { job, key, plugin: policy.resolver, input, until: *until })));
     }
 
     /// Runs read repair for a key on which the owners' pages differ.
     fn repair_listed(&mut self, step: &mut Step<'_>, policy: Policy, key: Key, held: Vec<(NodeId, Record)>) {
         let owners: Vec<NodeId> = held.iter().map(|(owner, _)| *owner).collect();
         let mut read = ReadOp::new(key.clone(), owners, held.len() as u8, policy);
-        held.into_iter().for_each(|(owner, record)| read.late(owner, ReadOutcome::Record(record)));
+        held.into_iter().for_each(|(owner, record)| read.answered_late(owner, ReadOutcome::Record(record)));
         let repairs = read.repairs(step.resolve);
-        self.give(step, &key, repairs);
+        self.send_repairs(step, &key, repairs);
     }
 
     /// Applies the plugin's output to the keys of a page.
-    pub(crate) fn list_told(&mut self, step: &mut Step<'_>, tag: Tag, told: Told) {
+    pub(crate) fn on_list_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let (policy, show) = (op.policy(), op.listing().show);
         let shows_deletes = op.shows_deletes();
-        let (Some((mut found, stop)), Told::Many(told)) = (op.kept(), told) else { return };
-        let mut told = told.into_iter();
+        let (Some((mut found, stop)), PluginOutput::Many(outputs)) = (op.resume(), output) else { return };
+        let mut outputs = outputs.into_iter();
         for Found { listed, .. } in &mut found {
-            if question(policy, show, &listed.key, &listed.versions).is_none() {
+            if plugin_input(policy, show, &listed.key, &listed.versions).is_none() {
                 continue;
             }
-            match (told.next(), policy.role) {
-                (Some(Told::View(Ok(answer))), _) => listed.versions = viewed(&listed.versions, answer),
-                (Some(Told::View(Err(error))), _) if !matches!(error, TypeError::NoRoom(_)) => {
+            match (outputs.next(), policy.role) {
+                (Some(PluginOutput::View(Ok(answer))), _) => listed.versions = view_version(&listed.versions, answer),
+                (Some(PluginOutput::View(Err(error))), _) if !matches!(error, TypeError::NoSpace(_)) => {
                     return self.finish(step, tag, Err(OpError::Type { error }));
                 }
-                (Some(Told::Merge(Ok(merged))), _) => {
-                    listed.versions = settled(core::mem::take(&mut listed.versions), merged);
+                (Some(PluginOutput::Merge(Ok(merged))), _) => {
+                    listed.versions = resolved(core::mem::take(&mut listed.versions), merged);
                 }
                 // This node has no memory to run the plugin now. The same request may succeed a moment later.
-                (Some(Told::View(Err(_))), _) | (Some(Told::Merge(Err(ResolveError::NoRoom(_)))), Role::Settler) => {
-                    return self.turn_away(step, tag);
+                (Some(PluginOutput::View(Err(_))), _)
+                | (Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))), Role::WriteMerger) => {
+                    return self.reject_busy(step, tag);
                 }
                 // The reader gets the siblings, as for a get.
                 _ => {}
@@ -193,11 +197,11 @@ impl Node {
             listed.versions.retain(|version| !version.is_tombstone());
         }
         found.retain(|found| shows_deletes || !found.listed.versions.is_empty());
-        self.list_taken(step, tag, found, stop);
+        self.extend_page(step, tag, found, stop);
     }
 
     /// Adds the merged keys to the page. Replies if the page is complete, and otherwise reads on.
-    fn list_taken(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
+    fn extend_page(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         match op.take(found, stop) {
             Some(answer) => self.finish(step, tag, Ok(answer)),
@@ -208,10 +212,10 @@ impl Node {
     /// Reads the rest of the span from the current owners. The read gets a new tag, so earlier answers are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
-        let ((quorum, zones_min), (began_us, _)) = (op.wants(), op.begun());
+        let ((quorum, zones_min), (began_us, _)) = (op.requirements(), op.begun());
         match self.list_op(op.listing().clone(), (quorum, Some(zones_min))) {
             Ok(next) => {
-                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove(tag) else { return };
+                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove_op(tag) else { return };
                 let next = next.began((began_us, self.state.epoch)).continuing(*op);
                 let bytes = next.held_bytes();
                 self.begin_list(step, Op { waiter, deadline, bytes, kind: Kind::List(Box::new(next)) });
@@ -222,21 +226,21 @@ impl Node {
 }
 
 /// The plugin's input for one key of a page. `None` if the versions can be returned as they are.
-fn question(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<Question> {
+fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<PluginInput> {
     if versions.iter().all(Version::is_tombstone) {
         return None;
     }
     if policy.typed() {
         let states = versions.iter().filter_map(|version| version.value.clone()).collect();
-        return (show == Show::Values).then_some(Question::View { states, text: Bytes::new() });
+        return (show == Show::Values).then_some(PluginInput::View { states, text: Bytes::new() });
     }
-    let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NOBODY;
-    (merges && versions.len() > 1).then(|| Question::Merge(Box::new(replica::siblings(key, versions))))
+    let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;
+    (merges && versions.len() > 1).then(|| PluginInput::Merge(Box::new(replica::siblings(key, versions))))
 }
 
 /// Turns a data type's answer into the one version that a reader gets. It has the timestamp of the latest state.
-fn viewed(states: &[Version], answer: Bytes) -> Vec<Version> {
-    let latest = states.iter().max_by_key(|version| version.stamp()).cloned();
+fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
+    let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
     let digest = value_digest(Some(&answer));
     latest.map(|latest| Version { value: Some(answer), digest, ..latest }).into_iter().collect()
 }

@@ -1,7 +1,7 @@
 //! The life cycle that all running operations share: deadlines, hedging, lost links, memory limits and the reply.
 
-use super::linger::After;
-use super::plugin::unsure;
+use super::linger::Ending;
+use super::plugin::prefer_unknown;
 use crate::model::id::NodeId;
 use crate::model::time::MonoUs;
 use crate::node::{Kind, Node, Op, Step, Waiter};
@@ -20,7 +20,7 @@ impl Node {
             match self.ops.get(&tag).map(|op| &op.kind) {
                 Some(Kind::Write { .. }) => {
                     self.send_write(step, tag, Some(peer));
-                    self.ask_stand_ins_again(step, tag, peer);
+                    self.resend_to_fallback(step, tag, peer);
                 }
                 Some(Kind::Read(op)) => {
                     let ask = op.unanswered().find(|(owner, _)| *owner == peer).map(|(_, want)| (op.key.clone(), want));
@@ -33,8 +33,8 @@ impl Node {
                     self.list_from(step, tag, asks);
                 }
                 Some(Kind::Forward { .. }) => self.forward_again(step, tag, peer),
-                Some(Kind::Recall(_)) => self.recall_again(step, tag),
-                Some(Kind::Batch(_) | Kind::Guest(_) | Kind::Watch(_)) | None => {}
+                Some(Kind::Dedup(_)) => self.send_claim(step, tag),
+                Some(Kind::Batch(_) | Kind::Plugin(_) | Kind::Watch(_)) | None => {}
             }
         }
     }
@@ -44,16 +44,16 @@ impl Node {
     pub(crate) fn link_lost(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
         for tag in tags {
-            match self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Nobody).map(|op| &mut op.kind) {
+            match self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Replied).map(|op| &mut op.kind) {
                 Some(Kind::Read(op)) => {
                     let next = op.lost(peer);
-                    self.read_on(step, tag, next);
+                    self.advance_read(step, tag, next);
                 }
                 Some(Kind::List(op)) => {
                     let next = op.lost(peer);
-                    self.list_on(step, tag, next);
+                    self.advance_list(step, tag, next);
                 }
-                Some(Kind::Write { .. }) => self.call_stand_ins(step, tag),
+                Some(Kind::Write { .. }) => self.call_fallbacks(step, tag),
                 Some(Kind::Forward { to, .. }) if *to == peer => self.forward_lost(step, tag),
                 _ => {}
             }
@@ -62,9 +62,9 @@ impl Node {
 
     /// Handles the deadline of an operation, or the end of its lingering.
     pub(crate) fn timed_out(&mut self, step: &mut Step<'_>, at: MonoUs, tag: Tag) {
-        if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Nobody) {
-            if !self.waits_for_name(step, tag) {
-                self.lingered(step, tag, After::Success);
+        if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Replied) {
+            if !self.waits_for_dot(step, tag) {
+                self.end_op(step, tag, Ending::Success);
             }
             return;
         }
@@ -72,12 +72,12 @@ impl Node {
             Some(Kind::Write { op, .. }) => op.timed_out(),
             Some(Kind::Read(op)) => op.timed_out(),
             Some(Kind::List(op)) => op.timed_out(),
-            Some(Kind::Recall(op)) => op.timed_out(),
+            Some(Kind::Dedup(op)) => op.timed_out(),
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
-            Some(Kind::Forward { request, .. }) => self.forward_unknown(request),
-            Some(Kind::Guest(op)) if op.thinks() => return self.thought_too_long(step, tag),
+            Some(Kind::Forward { request, .. }) => self.unknown_outcome(request),
+            Some(Kind::Plugin(op)) if op.awaits_plugin() => return self.plugin_timed_out(step, tag),
             // The items of a batch, or the read for a plugin, have the same deadline and will end the operation.
-            Some(Kind::Batch(_) | Kind::Guest(_)) | None => {
+            Some(Kind::Batch(_) | Kind::Plugin(_)) | None => {
                 self.deadlines.remove(&(at, tag));
                 return;
             }
@@ -90,24 +90,24 @@ impl Node {
     pub(crate) fn hedge(&mut self, step: &mut Step<'_>) {
         while let Some((at, tag)) = self.hedges.first().copied().filter(|(at, _)| *at <= step.now.mono_us) {
             self.hedges.remove(&(at, tag));
-            let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Nobody);
+            let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Replied);
             match waited_for.map(|op| &mut op.kind) {
                 Some(Kind::Read(_)) => self.hedge_read(step, tag),
-                Some(Kind::List(op)) if !op.thinks() => {
+                Some(Kind::List(op)) if !op.awaits_plugin() => {
                     let next = op.hedge();
-                    self.list_on(step, tag, next);
+                    self.advance_list(step, tag, next);
                 }
                 Some(Kind::Write { op, .. }) => {
-                    op.mark_late();
-                    self.call_stand_ins(step, tag);
+                    op.mark_owners_overdue();
+                    self.call_fallbacks(step, tag);
                 }
-                Some(Kind::Recall(_)) => self.recall_again(step, tag),
+                Some(Kind::Dedup(_)) => self.send_claim(step, tag),
                 _ => {}
             }
         }
     }
 
-    pub(crate) fn insert(&mut self, tag: Tag, op: Op) {
+    pub(crate) fn insert_op(&mut self, tag: Tag, op: Op) {
         self.deadlines.insert((op.deadline, tag));
         self.ops_bytes += op.bytes;
         self.ops.insert(tag, op);
@@ -115,17 +115,17 @@ impl Node {
 
     /// Sets the memory use of an operation. Returns false if all operations together exceed the limit. A single
     /// operation may exceed it alone.
-    pub(crate) fn holds(&mut self, tag: Tag, bytes: usize) -> bool {
+    pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize) -> bool {
         let Some(op) = self.ops.get_mut(&tag) else { return true };
         self.ops_bytes = self.ops_bytes - op.bytes + bytes;
         op.bytes = bytes;
         self.ops_bytes <= self.limits.operations_bytes_max.max(bytes)
     }
 
-    pub(crate) fn remove(&mut self, tag: Tag) -> Option<Op> {
+    pub(crate) fn remove_op(&mut self, tag: Tag) -> Option<Op> {
         let op = self.ops.remove(&tag)?;
         self.deadlines.remove(&(op.deadline, tag));
-        if op.waiter == Waiter::Nobody {
+        if op.waiter == Waiter::Replied {
             self.lingering -= 1;
             self.lingering_bytes -= op.bytes;
         } else {
@@ -136,7 +136,7 @@ impl Node {
     }
 
     /// Fails an operation with `Busy`.
-    pub(crate) fn turn_away(&mut self, step: &mut Step<'_>, tag: Tag) {
+    pub(crate) fn reject_busy(&mut self, step: &mut Step<'_>, tag: Tag) {
         let operations = self.operations() as u64;
         self.finish(step, tag, Err(OpError::Busy { operations }));
     }
@@ -145,17 +145,19 @@ impl Node {
     pub(crate) fn finish(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(op) = self.ops.get(&tag) else { return };
         let reply = match &op.kind {
-            Kind::Guest(guest) => reply.map_err(|error| unsure(self.unknown_before(guest.request()), error)),
+            Kind::Plugin(plugin) => {
+                reply.map_err(|error| prefer_unknown(self.unknown_if_retry(plugin.request()), error))
+            }
             _ => reply,
         };
         if let Kind::Write { op: write, request: Some(request) } = &op.kind
             && !write.is_allocating_dot()
         {
-            self.memory.end(*request, write.name(), &reply);
+            self.request_ids.end(*request, write.identity(), &reply);
         }
-        let after = After::of(&reply);
+        let ending = Ending::of(&reply);
         self.reply(step, op.waiter, reply);
-        self.linger(step, tag, after);
+        self.linger(step, tag, ending);
     }
 
     pub(crate) fn reply(&mut self, step: &mut Step<'_>, waiter: Waiter, reply: Reply) {
@@ -168,9 +170,9 @@ impl Node {
                     self.finish(step, batch, reply);
                 }
             }
-            Waiter::Guest(tag) => self.guest_read(step, tag, reply),
+            Waiter::Plugin(tag) => self.on_plugin_read(step, tag, reply),
             Waiter::Watch(tag) => self.watch_listed(step, tag, reply),
-            Waiter::Nobody => {}
+            Waiter::Replied => {}
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOu
 use alloc::vec::Vec;
 
 /// The interval at which a read with a session token retries, until an owner has the version that the session has seen.
-const ASK_AGAIN_US: u64 = 100_000;
+const RETRY_INTERVAL_US: u64 = 100_000;
 
 impl Node {
     pub(crate) fn start_read(
@@ -18,43 +18,47 @@ impl Node {
         (waiter, deadline): Client,
         key: Key,
         quorum: (Option<u8>, Option<u8>),
-        floor: Hlc,
+        timestamp_min: Hlc,
     ) -> Result<(), OpError> {
-        let floor = self.unsealed(&key, floor);
-        let op = self.read_op(key, quorum)?.at_least(floor).began((step.now.mono_us, self.state.epoch));
+        let timestamp_min = self.above_watermark(&key, timestamp_min);
+        let op = self.read_op(key, quorum)?.at_least(timestamp_min).began((step.now.mono_us, self.state.epoch));
         self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(op) });
         Ok(())
     }
 
     /// Returns a session's timestamp, or zero if the GC watermark covers it. Below the watermark all owners agree, and
     /// may have purged the tombstone with that timestamp.
-    pub(crate) fn unsealed(&self, key: &Key, floor: Hlc) -> Hlc {
-        if floor > Hlc::ZERO && floor > self.state.sealed(self.place_of(key).1).clock { floor } else { Hlc::ZERO }
+    pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
+        if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
+            timestamp_min
+        } else {
+            Hlc::ZERO
+        }
     }
 
     /// Asks more owners, because the answers to a read are slow or too old for its session.
     pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
-        let again_at = step.now.mono_us + ASK_AGAIN_US;
-        if op.floor() > Hlc::ZERO && again_at < *deadline {
-            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_there(owner)) {
+        let again_at = step.now.mono_us + RETRY_INTERVAL_US;
+        if op.timestamp_min() > Hlc::ZERO && again_at < *deadline {
+            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_reachable(owner)) {
                 return self.reread(step, tag);
             }
             self.hedges.insert((again_at, tag));
         }
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         let next = op.hedge();
-        self.figures.hedges += 1;
-        self.read_on(step, tag, next);
+        self.stats.hedges += 1;
+        self.advance_read(step, tag, next);
     }
 
     pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
         let Kind::Read(read) = &op.kind else { return };
         let (key, asks): (Key, Vec<_>) = (read.key.clone(), read.unanswered().collect());
-        let is_repeated = read.floor() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
-        let hedge_after_us = if is_repeated { ASK_AGAIN_US } else { self.hedge_after_us() };
-        let tag = self.tag();
-        self.insert(tag, op);
+        let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
+        let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { self.hedge_after_us() };
+        let tag = self.next_tag();
+        self.insert_op(tag, op);
         self.hedges.insert((step.now.mono_us + hedge_after_us, tag));
         for (owner, want) in asks {
             self.read_from(step, tag, owner, key.clone(), want);
@@ -74,25 +78,25 @@ impl Node {
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
         // If this node was declared dead, a move may have counted it as complete without its data. It must not answer.
         let dead = !self.state.has_living(self.me);
-        if owner == self.me && (dead || self.is_closed_for(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
-            self.found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
+        if owner == self.me && (dead || self.store_refuses(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
+            self.on_found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
         } else if owner == self.me {
-            self.read_here(step, tag, key, want);
+            self.read_local(step, tag, key, want);
         } else {
             let epoch = self.state.epoch;
-            let table = self.tables.of(epoch);
-            self.send(step, owner, Message::Read { tag, key, epoch, table, want });
+            let ring_digest = self.ring_digests.of(epoch);
+            self.send(step, owner, Message::Read { tag, key, epoch, ring_digest, want });
         }
     }
 
     /// Handles an owner's answer to a read.
-    pub(crate) fn found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
+    pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
             // An owner of an earlier release has no receipts, and answers a deduplication request like a read.
-            self.recalled(step, tag, owner, &WriteOutcome::Recalled(None));
+            self.dedup_answered(step, tag, owner, &WriteOutcome::DedupAnswer(None));
             return;
         };
-        if *waiter == Waiter::Nobody {
+        if *waiter == Waiter::Replied {
             self.found_late(step, tag, owner, outcome);
             return;
         }
@@ -107,22 +111,22 @@ impl Node {
         }
         let next = op.answered(owner, outcome, step.resolve, step.now.wall_ms);
         let held = op.bytes();
-        if self.holds(tag, held) || matches!(next, get::Next::Done(_)) {
-            self.read_on(step, tag, next);
+        if self.reserve_bytes(tag, held) || matches!(next, get::Next::Done(_)) {
+            self.advance_read(step, tag, next);
         } else {
-            self.turn_away(step, tag);
+            self.reject_busy(step, tag);
         }
     }
 
     /// Carries out the next action of a read.
-    pub(crate) fn read_on(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
+    pub(crate) fn advance_read(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
         match next {
             get::Next::Wait => {}
             // The owners changed during the read, so its quorum does not count.
             get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
             get::Next::Done(reply) => {
                 if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
-                    self.latencies.note(step.now.mono_us.saturating_sub(op.begun().0));
+                    self.latencies.record(step.now.mono_us.saturating_sub(op.begun().0));
                 }
                 self.finish(step, tag, reply);
             }
@@ -130,7 +134,7 @@ impl Node {
                 let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
                 let key = op.key.clone();
                 for (owner, want) in asks {
-                    self.figures.records_fetched += u64::from(want == Want::Record);
+                    self.stats.records_fetched += u64::from(want == Want::Record);
                     self.read_from(step, tag, owner, key.clone(), want);
                 }
             }

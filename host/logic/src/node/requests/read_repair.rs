@@ -3,12 +3,12 @@
 //! No client waits for a repair, so it needs no fsync. If a power cut loses it, the next read repairs the key again.
 //! Repairs are also skipped if too many are in flight.
 
-use super::linger::After;
-use crate::cluster::{Keyspace, TableDigest};
+use super::linger::Ending;
+use crate::cluster::{Keyspace, RingDigest};
 use crate::coordinator::get::Repair;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::MonoUs;
-use crate::node::owner::WriteAsked;
+use crate::node::owner::OwnerWrite;
 use crate::node::{Cause, JobFor, Kind, Node, Op, Step};
 use crate::port::Durability;
 use crate::protocol::message::{Message, Tag};
@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
     /// The value size of each repair.
-    under_way: BTreeMap<Tag, usize>,
+    in_flight: BTreeMap<Tag, usize>,
     bytes: usize,
     /// The deadline of each repair, earliest first. The entry of an answered repair stays until it reaches the front.
     until: VecDeque<(MonoUs, Tag)>,
@@ -28,13 +28,13 @@ pub(crate) struct Repairs {
 impl Repairs {
     fn sent(&mut self, tag: Tag, bytes: usize, until: MonoUs) {
         self.bytes += bytes;
-        self.under_way.insert(tag, bytes);
+        self.in_flight.insert(tag, bytes);
         self.until.push_back((until, tag));
     }
 
     fn answered(&mut self, tag: Tag) {
-        self.bytes -= self.under_way.remove(&tag).unwrap_or_default();
-        while self.until.front().is_some_and(|(_, tag)| !self.under_way.contains_key(tag)) {
+        self.bytes -= self.in_flight.remove(&tag).unwrap_or_default();
+        while self.until.front().is_some_and(|(_, tag)| !self.in_flight.contains_key(tag)) {
             self.until.pop_front();
         }
     }
@@ -51,15 +51,15 @@ impl Repairs {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.under_way.len()
+        self.in_flight.len()
     }
 }
 
 impl Node {
     /// Repairs the stale owners that a successful read has found so far. An owner gets each merged record at most once.
-    pub(crate) fn repair(&mut self, step: &mut Step<'_>, tag: Tag, after: After) {
+    pub(crate) fn read_repair(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
-        if after != After::Success {
+        if ending != Ending::Success {
             return;
         }
         let repairs = op.repairs(step.resolve);
@@ -67,21 +67,21 @@ impl Node {
             return;
         }
         let key = op.key.clone();
-        self.give(step, &key, repairs);
+        self.send_repairs(step, &key, repairs);
     }
 
     /// Sends owners the versions of `key` that they lack.
-    pub(crate) fn give(&mut self, step: &mut Step<'_>, key: &Key, repairs: Vec<Repair>) {
+    pub(crate) fn send_repairs(&mut self, step: &mut Step<'_>, key: &Key, repairs: Vec<Repair>) {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
-        for Repair { owner, absent, mut versions, past } in repairs {
+        for Repair { owner, absent, mut versions, superseded } in repairs {
             // Leave closed epochs to anti-entropy: the version may have been deleted since it was read.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
             }
             if !self.may_repair(owner) {
-                self.figures.repairs_dropped += 1;
+                self.stats.repairs_dropped += 1;
                 continue;
             }
             let cause = if owner == self.me {
@@ -91,19 +91,28 @@ impl Node {
             } else {
                 Cause::Stale
             };
-            self.figures.repairs[cause as usize] += 1;
+            self.stats.repairs[cause as usize] += 1;
             for version in versions {
-                let tag = self.tag();
+                let tag = self.next_tag();
                 let bytes = version.value_bytes();
                 self.repairs.sent(tag, bytes, step.now.mono_us + self.limits.repair_after_ms * 1_000);
-                let (key, past, fresh, durability) = (key.clone(), past.clone(), false, Durability::Os);
+                let (key, superseded, fresh, durability) = (key.clone(), superseded.clone(), false, Durability::Os);
                 if owner == self.me {
-                    let asked = WriteAsked::plain(key, version, past, fresh, durability);
-                    self.write_here(step, JobFor::Own(tag), asked, policy);
+                    let write = OwnerWrite::plain(key, version, superseded, fresh, durability);
+                    self.write_local(step, JobFor::Own(tag), write, policy);
                 } else {
-                    let (ordered, table) = (false, TableDigest::default());
-                    let message =
-                        Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt: None };
+                    let (ordered, ring_digest) = (false, RingDigest::default());
+                    let message = Message::Write {
+                        tag,
+                        key,
+                        version,
+                        superseded,
+                        fresh,
+                        ordered,
+                        ring_digest,
+                        durability,
+                        receipt: None,
+                    };
                     self.send(step, owner, message);
                 }
             }
@@ -112,13 +121,13 @@ impl Node {
 
     /// Whether a repair can go to `owner` now. The limits are checked before sending, so one record may exceed them.
     fn may_repair(&self, owner: NodeId) -> bool {
-        let there = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
-        let Repairs { under_way, bytes, .. } = &self.repairs;
-        there && under_way.len() < self.limits.repairs_max && *bytes < self.limits.repairs_bytes_max
+        let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
+        let Repairs { in_flight, bytes, .. } = &self.repairs;
+        available && in_flight.len() < self.limits.repairs_max && *bytes < self.limits.repairs_bytes_max
     }
 
     /// Ends a repair, whatever the owner answered.
-    pub(crate) fn mended(&mut self, tag: Tag) {
+    pub(crate) fn repair_answered(&mut self, tag: Tag) {
         self.repairs.answered(tag);
     }
 }

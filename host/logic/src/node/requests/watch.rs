@@ -12,7 +12,7 @@ use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
-use crate::node::owner::WriteAsked;
+use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::port::{Durability, Policy};
 use crate::protocol::answer::{Answer, Reply};
@@ -62,8 +62,8 @@ pub(crate) struct WatchOp {
 impl Node {
     /// Routes a poll to the owner that the watcher follows, as long as that owner is reachable.
     pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
-        let owners = self.state.tables(poll.span.partition, poll.span.keyspace).read;
-        let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_there(node);
+        let owners = self.state.owners_of(poll.span.partition, poll.span.keyspace).read;
+        let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_reachable(node);
         let follows_other = poll.cursor.source.is_some_and(|source| is_other(source.node));
         match (self.serves_watch(step, &poll.span), is_forwarded) {
             (true, _) if is_forwarded || !follows_other => Ok(Route::Local),
@@ -92,17 +92,17 @@ impl Node {
                     return Err(OpError::Busy { operations: self.operations() as u64 });
                 }
                 // The answer must reach a forwarding node before its deadline.
-                let (tag, deadline) = (self.tag(), step.now.mono_us.midpoint(deadline));
+                let (tag, deadline) = (self.next_tag(), step.now.mono_us.midpoint(deadline));
                 self.watches.log.wait(tag, poll.span.clone());
-                self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+                self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
             }
             (true, false) => {
                 let (listing, watched) = self.next_page(&mut op);
                 let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
                 let list = self.list_op(listing, (quorum, None))?.watching(watched);
                 let kind = Kind::List(Box::new(list.began((step.now.mono_us, self.state.epoch))));
-                let tag = self.tag();
-                self.insert(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+                let tag = self.next_tag();
+                self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
                 self.begin_list(step, Op { waiter: Waiter::Watch(tag), deadline, bytes: 0, kind });
             }
         }
@@ -111,11 +111,11 @@ impl Node {
 
     /// Whether this node owns the span and can expect its writes: its store works, and it reaches R owners.
     fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
-        let tables = self.state.tables(span.partition, span.keyspace);
-        let reached = tables.read.iter().filter(|owner| self.is_there(**owner)).count();
+        let assigned = self.state.owners_of(span.partition, span.keyspace);
+        let reached = assigned.read.iter().filter(|owner| self.is_reachable(**owner)).count();
         let is_admitted = self.incarnation.0 != 0 && self.knows_purged() && self.state.has_living(self.me);
-        let store_works = step.now.mono_us >= self.watches.paused_until && !self.may_lack(span);
-        is_admitted && store_works && tables.read.contains(&self.me) && reached >= usize::from(tables.r)
+        let store_works = step.now.mono_us >= self.watches.paused_until && !self.span_may_lack_writes(span);
+        is_admitted && store_works && assigned.read.contains(&self.me) && reached >= usize::from(assigned.r)
     }
 
     /// The position of a cursor, if it points into the change log of this process.
@@ -130,7 +130,7 @@ impl Node {
 
     /// The cursor of a watcher that has received every change that this node has stored.
     fn cursor_at_head(&self, span: &Span) -> Cursor {
-        let since = Since::Sealed(self.state.sealed(span.partition).epoch);
+        let since = Since::Watermark(self.state.watermark(span.partition).epoch);
         Cursor { since, source: Some(self.source(self.watches.log.head())), pass: None }
     }
 
@@ -142,8 +142,8 @@ impl Node {
 
     /// Whether tombstone GC may have removed deletes that a replay would have to find.
     fn is_purged(&self, span: &Span, since: Since) -> bool {
-        let purged = self.state.sealed(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
-        matches!(since, Since::Sealed(epoch) if epoch < purged)
+        let purged = self.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
+        matches!(since, Since::Watermark(epoch) if epoch < purged)
     }
 
     /// Continues the pass of a poll, or begins a new pass. Returns the page to read.
@@ -184,7 +184,7 @@ impl Node {
             op.reset = cursor.since == Since::Ever;
         }
         match cursor.since {
-            Since::Sealed(epoch) => Watched::After(epoch),
+            Since::Watermark(epoch) => Watched::After(epoch),
             Since::Now | Since::Ever => Watched::Existing,
         }
     }
@@ -203,22 +203,22 @@ impl Node {
         let own = held.iter().find(|(owner, _)| *owner == self.me).map(|(_, record)| record);
         let missing: Vec<_> = merged.versions().iter().filter(|v| !own.is_some_and(|own| own.holds(v))).collect();
         let place = self.place_of(key);
-        let mut beside = Vec::new();
+        let mut required_dots = Vec::new();
         for version in &missing {
             // Only anti-entropy may transfer versions of a closed epoch. The watcher retries until they are here.
-            if self.is_closed_for(place) || self.is_closed(place.1, version, policy.causal) {
-                return self.turn_away(step, tag);
+            if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
+                return self.reject_busy(step, tag);
             }
             let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
             op.writes += 1;
-            let mut asked =
-                WriteAsked::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
+            let mut write =
+                OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
             // The causal context removes superseded versions, so it comes with the last of their successors.
-            if beside.len() + 1 == missing.len() && !merged.past().is_empty() {
-                (asked.past, asked.beside) = (merged.past().clone(), beside.clone());
+            if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
+                (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }
-            beside.push(version.dot);
-            self.write_here(step, JobFor::Watch(tag), asked, policy);
+            required_dots.push(version.dot);
+            self.write_local(step, JobFor::Watch(tag), write, policy);
         }
     }
 
@@ -226,7 +226,7 @@ impl Node {
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;
-        if outcome.is_held() { self.answer_poll(step, tag) } else { self.turn_away(step, tag) }
+        if outcome.is_stored() { self.answer_poll(step, tag) } else { self.reject_busy(step, tag) }
     }
 
     /// Advances the cursor of a poll after its page was read, and answers the poll.
@@ -287,7 +287,7 @@ impl Node {
     pub(crate) fn watch_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         if !op.poll.waits {
-            return self.turn_away(step, tag);
+            return self.reject_busy(step, tag);
         }
         let cursor = self.cursor_at_head(&op.poll.span);
         self.watches.log.stop_waiting(tag, &op.poll.span);
@@ -298,7 +298,7 @@ impl Node {
     pub(crate) fn watch_cluster(&mut self, step: &mut Step<'_>) {
         let (state, me) = (&self.state, self.me);
         let is_lost = |(keyspace, partition)| {
-            !state.keyspaces.contains_key(&keyspace) || !state.tables(partition, keyspace).read.contains(&me)
+            !state.keyspaces.contains_key(&keyspace) || !state.owners_of(partition, keyspace).read.contains(&me)
         };
         if !self.watches.log.close(is_lost) {
             return;

@@ -2,20 +2,20 @@
 //!
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
-use super::dedup::Recalled;
+use super::dedup::DedupResult;
 use crate::cluster::Keyspace;
-use crate::coordinator::put::{self, Seats, WriteOp};
-use crate::coordinator::retry::{Name, Seen, fingerprint};
+use crate::coordinator::put::{self, ReplicaSet, WriteOp};
+use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key, NodeId};
 use crate::model::time::{Hlc, Now};
 use crate::model::version::{Version, value_digest};
-use crate::node::owner::WriteAsked;
+use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::port::Policy;
 use crate::protocol::error::OpError;
-use crate::protocol::job::{Apply, Deed};
+use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
@@ -28,24 +28,24 @@ pub(crate) enum Update {
     Put(Bytes),
     Delete,
     /// An operation on a data type, with the quorum read that it starts from.
-    Apply(Bytes, Basis),
+    Apply(Bytes, ApplyInput),
 }
 
 /// The input of an operation on a data type: the result of its quorum read, and for a retry the deduplication result.
-pub(crate) struct Basis {
+pub(crate) struct ApplyInput {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
-    pub(crate) recalled: Option<Recalled>,
+    pub(crate) dedup: Option<DedupResult>,
 }
 
-impl Basis {
+impl ApplyInput {
     /// Returns the operation for the local store, the context that its version supersedes, and the claim of a retry.
     fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
-        let Self { versions: mut seen, mut context, recalled } = self;
-        let claim = recalled.as_ref().map(|recalled| recalled.claim);
-        let mut deed = Deed::Operate(operation);
-        if let Some((dot, record)) = recalled.and_then(|recalled| recalled.known) {
-            deed = Deed::Again(dot);
+        let Self { versions: mut seen, mut context, dedup } = self;
+        let claim = dedup.as_ref().map(|dedup| dedup.claim);
+        let mut action = ApplyAction::Operate(operation);
+        if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
+            action = ApplyAction::Rewrite(dot);
             // Merge the record of the replica with the receipt into the read. Each side drops what the other has
             // superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
@@ -55,7 +55,7 @@ impl Basis {
             seen.extend(new);
             context.unite(&seen_there);
         }
-        (Apply { seen, deed, connection }, context, claim)
+        (Apply { seen, action, connection }, context, claim)
     }
 }
 
@@ -83,72 +83,76 @@ impl Node {
         self.check_coordinates(step.now)?;
         let keyspace = self.keyspace(key.keyspace)?;
         let (policy, durability) = (keyspace.policy(), request.durability.unwrap_or(keyspace.durability));
-        let seats = self.seats(key, request.sloppy, (request.quorum, request.node_confirms))?;
-        let (mut value, mut expires_ms, mut past) = (None, 0, request.context.clone().unwrap_or_default());
+        let replicas = self.replica_set(key, request.sloppy, (request.quorum, request.node_confirms))?;
+        let (mut value, mut expires_ms, mut superseded) = (None, 0, request.context.clone().unwrap_or_default());
         let (mut apply, mut receipt, mut claim) = (None, None, None);
-        let print = match update {
+        let write_hash = match update {
             Update::Put(bytes) => {
                 expires_ms = expiry_ms(request, keyspace, step.now);
                 fingerprint(key, Some(value.insert(bytes)))
             }
             Update::Delete => fingerprint(key, None),
-            Update::Apply(..) if !seats.owners.contains(&self.me) => return Err(self.lost_partition(request)),
-            Update::Apply(operation, basis) => {
+            Update::Apply(..) if !replicas.owners.contains(&self.me) => return Err(self.lost_partition(request)),
+            Update::Apply(operation, input) => {
                 receipt = request.request_id.map(|id| ReceiptId::of(id, key, &operation));
-                let print = fingerprint(key, Some(&operation));
-                let (begun, seen, of_retry) = basis.apply(operation, request.connection);
-                (apply, past, claim) = (Some(begun), seen, of_retry);
-                print
+                let write_hash = fingerprint(key, Some(&operation));
+                let (begun, seen, of_retry) = input.apply(operation, request.connection);
+                (apply, superseded, claim) = (Some(begun), seen, of_retry);
+                write_hash
             }
         };
-        let version = self.version(step, value, expires_ms, policy, self.session_floor(request, key));
-        let mut op = Box::new(WriteOp::new(key.clone(), (version, past), seats, durability, policy));
+        let version = self.new_version(step, value, expires_ms, policy, self.session_timestamp(request, key));
+        let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         // The request id is recorded after all checks, because only a running operation completes its entry.
         if let Some(id) = request.request_id {
-            match if claim.is_some() { self.memory.resume(id, print) } else { self.memory.begin(id, print) } {
+            match if claim.is_some() {
+                self.request_ids.resume(id, write_hash)
+            } else {
+                self.request_ids.begin(id, write_hash)
+            } {
                 Seen::New => {}
                 Seen::Again(earlier) => self.continue_attempt(step.now, &mut op, earlier),
                 Seen::Done(reply) => {
                     self.reply(step, waiter, reply);
                     return Ok(());
                 }
-                Seen::UnderWay => return Err(OpError::UnderWay),
+                Seen::InProgress => return Err(OpError::InProgress),
                 Seen::Different => {
                     let text = "this request id belongs to another write. Nothing was written; choose a new id";
                     return Err(OpError::Invalid(text.into()));
                 }
             }
         }
-        let (tag, bytes) = (self.tag(), op.bytes());
-        self.insert(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request.request_id } });
+        let (tag, bytes) = (self.next_tag(), op.bytes());
+        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request.request_id } });
         self.begin_write(step, tag);
         Ok(())
     }
 
     /// The error of an operation on a data type whose partition left this node during the quorum read.
     fn lost_partition(&self, request: &Request) -> OpError {
-        if request.request_id.is_some_and(|id| self.memory.knows(id)) {
-            return self.forward_unknown(request);
+        if request.request_id.is_some_and(|id| self.request_ids.contains(id)) {
+            return self.unknown_outcome(request);
         }
-        OpError::NotNamed { refused: Refused::NotOwner.to_string() }
+        OpError::NoDot { refused: Refused::NotOwner.to_string() }
     }
 
     /// Makes a retry write the version of its earlier attempt, whose outcome is unknown, and not a second one.
-    fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: Name) {
-        let Name { dot, written, epoch, expires_ms, ordered } = earlier;
+    fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
+        let WriteIdentity { dot, written, epoch, expires_ms, ordered } = earlier;
         if op.policy.typed() {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
-                apply.deed = Deed::Again(dot);
+                apply.action = ApplyAction::Rewrite(dot);
             }
-        } else if op.policy.causal && op.past.covers(dot) {
+        } else if op.policy.causal && op.superseded.covers(dot) {
             // The client has read the version of the earlier attempt, and now overwrites it.
-        } else if self.takes(epoch) {
+        } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
         } else {
             // Owners no longer accept the earlier epoch. The same write gets a timestamp above the earlier one.
-            let (written, dot) = (self.stamp(now, written), if op.policy.causal { dot } else { op.version.dot });
+            let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
             op.resume(Version { dot, written, ..op.version.clone() }, false);
         }
     }
@@ -156,17 +160,17 @@ impl Node {
     /// Sends a write that has a new tag to its owners. A sloppy write also starts its timer for fallback nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
-        op.table = self.tables.of(op.version.epoch);
+        op.ring_digest = self.ring_digests.of(op.version.epoch);
         if op.is_sloppy() {
             self.hedges.insert((step.now.mono_us + self.limits.stand_in_after_ms * 1_000, tag));
         }
         self.send_write(step, tag, None);
-        self.call_stand_ins(step, tag);
+        self.call_fallbacks(step, tag);
     }
 
     /// Creates a version with a timestamp greater than `above`. In a causal keyspace the counter of its dot is zero
     /// until the local store allocates it.
-    fn version(
+    fn new_version(
         &mut self,
         step: &Step<'_>,
         value: Option<Bytes>,
@@ -174,10 +178,10 @@ impl Node {
         policy: Policy,
         above: Hlc,
     ) -> Version {
-        let written = self.stamp(step.now, above);
+        let written = self.timestamp(step.now, above);
         let digest = value_digest(value.as_deref());
-        let nameless = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
-        let dot = if policy.causal { nameless } else { self.dot() };
+        let unallocated = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
+        let dot = if policy.causal { unallocated } else { self.next_dot() };
         Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value }
     }
 
@@ -186,14 +190,14 @@ impl Node {
     /// A version that lacks its dot goes only to the local store, which allocates the dot. It is never resent.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let (me, busy) = (self.me, self.is_closed_for(self.place_of(&op.key)));
+        let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
         let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else { return };
-        let only = if op.is_nameless() {
+        let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
             }
             let allowed = |(id, claim)| self.claims.allows(id, claim);
-            if !op.is_again() && !op.receipt.is_none_or(allowed) {
+            if !op.is_already_applied() && !op.receipt.is_none_or(allowed) {
                 return self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
             if !busy {
@@ -203,69 +207,70 @@ impl Node {
         } else {
             only
         };
-        let (durability, policy, table, ordered) = (op.durability, op.policy, op.table, op.is_ordered());
+        let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
         // After the reply the write is sent like a repair, so an owner with a later timestamp merges it. It is already
         // ordered after all writes that were acknowledged before it.
-        let fresh = *waiter != Waiter::Nobody;
-        let asked = || {
-            let plain = WriteAsked::plain(op.key.clone(), op.version.clone(), op.past.clone(), fresh, durability);
-            WriteAsked { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain }
+        let fresh = *waiter != Waiter::Replied;
+        let new_write = || {
+            let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
+            OwnerWrite { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain }
         };
         let wanted = |o: &NodeId| only.is_none_or(|only| only == *o);
-        let jobs: Vec<_> = op.unanswered().filter(wanted).map(|owner| (owner, asked())).collect();
+        let jobs: Vec<_> = op.unanswered().filter(wanted).map(|owner| (owner, new_write())).collect();
         let mut refused = false;
-        for (owner, asked) in jobs {
-            if owner == self.me && self.is_closed_for(self.place_of(&asked.key)) {
+        for (owner, write) in jobs {
+            if owner == self.me && self.store_refuses(self.place_of(&write.key)) {
                 refused = true;
             } else if owner == self.me {
-                self.write_here(step, JobFor::Own(tag), asked, policy);
+                self.write_local(step, JobFor::Own(tag), write, policy);
             } else {
-                let WriteAsked { key, version, past, fresh, durability, receipt, .. } = asked;
-                let message = Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt };
+                let OwnerWrite { key, version, superseded, fresh, durability, receipt, .. } = write;
+                let message =
+                    Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt };
                 self.send(step, owner, message);
             }
         }
         // Report the local refusal last, because it may end the operation.
         if refused {
-            self.written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
+            self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
     }
 
     /// Handles the answer of an owner or a fallback node to a write. Replies to the client once the quorum is decided.
     ///
     /// Deduplication, hint delivery and read repair get the same type of answer, and are dispatched from here.
-    pub(crate) fn written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
+    pub(crate) fn on_written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
-            if !self.recalled(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
-                self.mended(tag);
+            if !self.dedup_answered(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
+                self.repair_answered(tag);
             }
             return;
         };
-        if *waiter == Waiter::Nobody {
+        if *waiter == Waiter::Replied {
             self.written_late(step, tag, owner, outcome);
             return;
         }
         // No timestamp is greater than `Hlc::LAST`. Only corruption produces it, so treat it as this owner's refusal.
-        let refused = WriteOutcome::Refused(Refused::StampFromFuture);
+        let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
-            WriteOutcome::StaleStamp { latest } if *latest >= Hlc::LAST => &refused,
+            WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
             outcome => outcome,
         };
         let next = op.answered(owner, outcome);
-        if let WriteOutcome::Minted { .. } | WriteOutcome::Applied { .. } = outcome {
+        if let WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } = outcome {
             // The local store has allocated the dot, so the write can go to the other owners.
             self.send_write(step, tag, None);
         }
         match next {
-            put::Next::Wait => self.call_stand_ins(step, tag),
+            put::Next::Wait => self.call_fallbacks(step, tag),
             put::Next::Merge => self.send_write(step, tag, Some(owner)),
-            put::Next::Restamp { above } => self.restamp(step, tag, above),
+            put::Next::Retimestamp { above } => self.retimestamp(step, tag, above),
             put::Next::AwaitEpoch { epoch } if epoch > self.state.epoch => {
                 self.awaiting_epoch.insert(tag, epoch);
             }
-            put::Next::AwaitEpoch { .. } => self.restamp(step, tag, Hlc::ZERO),
+            put::Next::AwaitEpoch { .. } => self.retimestamp(step, tag, Hlc::ZERO),
             // The owners changed during the write, so its quorum does not count.
-            put::Next::Done(_) if self.is_outdated(tag) => self.restamp(step, tag, Hlc::ZERO),
+            put::Next::Done(_) if self.is_outdated(tag) => self.retimestamp(step, tag, Hlc::ZERO),
             put::Next::Done(reply) => self.finish(step, tag, reply),
         }
     }
@@ -275,34 +280,34 @@ impl Node {
     ///
     /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
     /// it keeps its dot. A client may have read and overwritten the earlier attempt, which must stay superseded.
-    pub(crate) fn restamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
+    pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let seats = self.seats(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
+        let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
         // Only an owner can allocate the dot.
-        let names = |seats: &Seats| !op.is_nameless() || seats.owners.contains(&self.me);
-        let seats = match seats {
-            Ok(seats) if names(&seats) => seats,
+        let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
+        let replicas = match replicas {
+            Ok(replicas) if can_proceed(&replicas) => replicas,
             // The keyspace was dropped, and with it any copy of this write.
             Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }
             // Owners may have stored the earlier attempt, so the outcome is unknown, whatever the error is.
-            _ if !op.is_nameless() || op.is_again() => return self.finish(step, tag, Err(op.timed_out())),
-            Ok(_) => return self.finish(step, tag, Err(OpError::NotNamed { refused: Refused::NotOwner.to_string() })),
+            _ if !op.lacks_dot() || op.is_already_applied() => return self.finish(step, tag, Err(op.timed_out())),
+            Ok(_) => return self.finish(step, tag, Err(OpError::NoDot { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
-        let Some(mut taken) = self.remove(tag) else { return };
+        let Some(mut taken) = self.remove_op(tag) else { return };
         let Kind::Write { op, .. } = &mut taken.kind else { return };
         let Version { value, expires_ms, .. } = op.version.clone();
         // Pass the old timestamp too: it may be so far ahead that this node's clock did not follow it.
-        let mut version = self.version(step, value, expires_ms, op.policy, above.max(op.version.written));
+        let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
             version.dot = op.version.dot;
         }
-        op.again(version, seats);
-        self.figures.restamps += 1;
-        let tag = self.tag();
-        self.insert(tag, taken);
+        op.restart(version, replicas);
+        self.stats.retimestamps += 1;
+        let tag = self.next_tag();
+        self.insert_op(tag, taken);
         self.begin_write(step, tag);
     }
 }

@@ -4,64 +4,64 @@
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
-use crate::node::test_cluster::Town;
+use crate::node::test_cluster::TestCluster;
 use crate::protocol::event::Input;
 use crate::testing::key;
 
-const ASKS: NodeId = NodeId(1);
-const ANSWERS: NodeId = NodeId(2);
+const REQUESTER: NodeId = NodeId(1);
+const RESPONDER: NodeId = NodeId(2);
 
 /// A cluster that runs anti-entropy and scrub only on demand.
-fn town() -> Town {
-    Town::new(&Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, ..Limits::default() })
+fn cluster() -> TestCluster {
+    TestCluster::new(&Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, ..Limits::default() })
 }
 
-impl Town {
+impl TestCluster {
     /// For two seconds, delivers all messages except the answers from node 2 to node 1.
     fn lose_answers(&mut self) {
         for _ in 0..20 {
             while let Some((from, to, message)) = self.wire.pop_front() {
-                if (from, to) != (ANSWERS, ASKS) || !message.is_answer() {
+                if (from, to) != (RESPONDER, REQUESTER) || !message.is_answer() {
                     let clock = Hlc::from_ms(self.now.wall_ms).into();
                     self.feed(to, Input::Peer { from, clock, message });
                 }
             }
             self.now.mono_us += 100_000;
-            self.feed(ASKS, Input::Tick);
+            self.feed(REQUESTER, Input::Tick);
         }
     }
 }
 
 #[test]
 fn anti_entropy_resends_its_requests_after_a_reconnect() {
-    let mut town = town();
+    let mut cluster = cluster();
     for i in 0..40 {
-        town.write(1 + i % 2, &format!("key {i}"), 10 + i);
+        cluster.write(1 + i % 2, &format!("key {i}"), 10 + i);
     }
-    town.feed(ASKS, Input::Repair { partition: None });
-    town.lose_answers();
-    assert!(town.figures(1).running > 0, "{:?}", town.figures(1));
-    town.feed(ASKS, Input::Arrived { peer: ANSWERS });
-    town.deliver();
-    town.pass(1_000);
-    let figures = town.figures(1);
-    assert_eq!((figures.running, figures.demanded, figures.failed), (0, 0, 0), "{figures:?}");
-    let holds = |id: u64, i: u64| !town.disk(id).record(&key(&format!("key {i}"))).is_empty();
+    cluster.feed(REQUESTER, Input::Repair { partition: None });
+    cluster.lose_answers();
+    assert!(cluster.stats(1).running > 0, "{:?}", cluster.stats(1));
+    cluster.feed(REQUESTER, Input::Arrived { peer: RESPONDER });
+    cluster.deliver();
+    cluster.advance(1_000);
+    let stats = cluster.stats(1);
+    assert_eq!((stats.running, stats.demanded, stats.failed), (0, 0, 0), "{stats:?}");
+    let holds = |id: u64, i: u64| !cluster.disk(id).record(&key(&format!("key {i}"))).is_empty();
     assert!((0..40).all(|i| holds(1, i) && holds(2, i)));
 }
 
 #[test]
 fn scrub_resends_its_fetch_after_a_reconnect() {
-    let mut town = town();
+    let mut cluster = cluster();
     for id in 1..=3 {
-        town.write(id, "k", 10);
+        cluster.write(id, "k", 10);
     }
-    town.disk(1).damage(&key("k"));
-    town.disk(1).restart();
-    town.feed(ASKS, Input::Scrub { partition: None });
-    town.lose_answers();
-    assert_eq!(town.nodes[&ASKS].0.scrub_figures().mended, 0);
-    town.feed(ASKS, Input::Arrived { peer: ANSWERS });
-    town.deliver();
-    assert_eq!(town.nodes[&ASKS].0.scrub_figures().mended, 1);
+    cluster.disk(1).damage(&key("k"));
+    cluster.disk(1).restart();
+    cluster.feed(REQUESTER, Input::Scrub { partition: None });
+    cluster.lose_answers();
+    assert_eq!(cluster.nodes[&REQUESTER].0.scrub_stats().restored, 0);
+    cluster.feed(REQUESTER, Input::Arrived { peer: RESPONDER });
+    cluster.deliver();
+    assert_eq!(cluster.nodes[&REQUESTER].0.scrub_stats().restored, 1);
 }

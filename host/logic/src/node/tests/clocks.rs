@@ -1,6 +1,6 @@
 //! Tests of clock skew, and of clocks that were set back.
 
-use super::solo::{Solo, own_write, reply, sends, stamp, tag, write_of};
+use super::solo::{Solo, own_write, reply, sends, tag, timestamp, write_of};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc};
 use crate::protocol::error::OpError;
@@ -35,8 +35,8 @@ fn ahead(solo: &mut Solo, peer: NodeId, by_ms: u64) {
 fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome> {
     let version = version(2, 1, Hlc::from_ms(solo.now.wall_ms + ahead_ms), Some("v"));
     let mut message = write_of(&key("k"), version, true);
-    if let Message::Write { table, .. } = &mut message {
-        *table = solo.node.state.table_digest();
+    if let Message::Write { ring_digest, .. } = &mut message {
+        *ring_digest = solo.node.state.ring_digest();
     }
     match &solo.feed(Input::Peer { from: N2, clock, message })[..] {
         [Effect::Disk(Job::Write(_))] => None,
@@ -49,12 +49,12 @@ fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome
 fn timestamps_keep_rising_after_all_clocks_were_set_back() {
     let mut solo = solo();
     solo.now.wall_ms += 2 * HOUR_MS;
-    let clock = Clocks { hybrid: stamp(2 * HOUR_MS), wall_ms: solo.now.wall_ms };
+    let clock = Clocks { hybrid: timestamp(2 * HOUR_MS), wall_ms: solo.now.wall_ms };
     for from in [N2, N3] {
         solo.feed(Input::Clock { from, clock });
     }
-    let (_, before) = own_write(&solo.ask(put("k")));
-    assert!(before.written >= stamp(2 * HOUR_MS));
+    let (_, before) = own_write(&solo.submit(put("k")));
+    assert!(before.written >= timestamp(2 * HOUR_MS));
 
     solo.now.wall_ms -= 2 * HOUR_MS;
     let off = solo.refusal(put("k"));
@@ -62,7 +62,7 @@ fn timestamps_keep_rising_after_all_clocks_were_set_back() {
     ahead(&mut solo, N2, 2 * HOUR_MS);
     ahead(&mut solo, N3, 2 * HOUR_MS);
     assert_eq!(solo.node.clock_off(solo.now), None);
-    let (_, after) = own_write(&solo.ask(put("k")));
+    let (_, after) = own_write(&solo.submit(put("k")));
     assert!(after.written > before.written);
     let clock = Clocks { hybrid: after.written, wall_ms: solo.now.wall_ms };
     assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), None);
@@ -72,30 +72,30 @@ fn timestamps_keep_rising_after_all_clocks_were_set_back() {
 fn a_node_that_starts_after_clocks_were_set_back_follows_the_others() {
     let mut solo = solo();
     ahead(&mut solo, N2, 2 * HOUR_MS);
-    assert!(own_write(&solo.ask(put("k"))).1.written > stamp(2 * HOUR_MS));
+    assert!(own_write(&solo.submit(put("k"))).1.written > timestamp(2 * HOUR_MS));
 }
 
 #[test]
 fn one_wrong_clock_does_not_move_other_nodes_into_the_future() {
     let mut solo = solo();
-    let clock = stamp(2 * HOUR_MS).into();
-    assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), Some(WriteOutcome::Refused(Refused::StampFromFuture)));
-    assert!(own_write(&solo.ask(put("k"))).1.written < stamp(1_000));
+    let clock = timestamp(2 * HOUR_MS).into();
+    assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), Some(WriteOutcome::Refused(Refused::TimestampFromFuture)));
+    assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
     // The peer's clock is correct again, and this node's hybrid clock has not followed it.
     ahead(&mut solo, N2, 0);
-    assert!(own_write(&solo.ask(put("k"))).1.written < stamp(1_000));
+    assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
 }
 
 #[test]
 fn a_timestamp_years_ahead_affects_only_its_own_key() {
     let mut solo = solo();
-    let latest = stamp(10 * 365 * AHEAD_MAX_MS);
-    let out = solo.ask(put("k"));
-    let again = solo.written(N2, tag(&out), WriteOutcome::StaleStamp { latest });
+    let latest = timestamp(10 * 365 * AHEAD_MAX_MS);
+    let out = solo.submit(put("k"));
+    let again = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest });
     assert!(own_write(&again).1.written > latest);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
-    assert!(own_write(&solo.ask(put("other"))).1.written < stamp(1_000));
-    assert_eq!(refusal(&mut solo, 10 * 365 * AHEAD_MAX_MS, stamp(0).into()), None, "an owner accepts such a write");
+    assert!(own_write(&solo.submit(put("other"))).1.written < timestamp(1_000));
+    assert_eq!(refusal(&mut solo, 10 * 365 * AHEAD_MAX_MS, timestamp(0).into()), None, "an owner accepts such a write");
 }
 
 #[test]
@@ -103,42 +103,42 @@ fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let request = Request { request_id: Some(7), ..put("k") };
-    let out = solo.ask(request.clone());
+    let out = solo.submit(request.clone());
     // Further ahead than this node's clock follows.
-    let latest = stamp(2 * AHEAD_MAX_MS);
-    let first = solo.written(N2, tag(&out), WriteOutcome::StaleStamp { latest });
+    let latest = timestamp(2 * AHEAD_MAX_MS);
+    let first = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest });
     solo.written(N2, tag(&first), WriteOutcome::StaleEpoch { current: Epoch(4) });
     state.epoch = Epoch(4);
-    let second = solo.learn(&state);
+    let second = solo.set_state(&state);
     assert!(own_write(&second).1.written > own_write(&first).1.written);
 
     assert!(matches!(reply(&solo.after(60_000)), Some(Err(OpError::Timeout { .. }))));
     state.epoch = Epoch(8);
-    solo.learn(&state);
-    let third = solo.ask(request);
+    solo.set_state(&state);
+    let third = solo.submit(request);
     assert!(own_write(&third).1.written > own_write(&second).1.written);
 }
 
 #[test]
 fn the_maximum_timestamp_on_one_owner_counts_as_its_refusal() {
     let mut solo = solo();
-    let out = solo.ask(put("k"));
-    solo.held_here(&out);
+    let out = solo.submit(put("k"));
+    solo.store_local(&out);
     let latest = Hlc(u64::MAX);
-    assert_eq!(reply(&solo.written(N2, tag(&out), WriteOutcome::StaleStamp { latest })), None);
-    assert!(matches!(reply(&solo.written(N3, tag(&out), WriteOutcome::Held)), Some(Ok(_))));
+    assert_eq!(reply(&solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest })), None);
+    assert!(matches!(reply(&solo.written(N3, tag(&out), WriteOutcome::Stored)), Some(Ok(_))));
     let beyond = Hlc::LAST.ms() + 1 - solo.now.wall_ms;
-    let refused = refusal(&mut solo, beyond, stamp(0).into());
-    assert_eq!(refused, Some(WriteOutcome::Refused(Refused::StampFromFuture)));
+    let refused = refusal(&mut solo, beyond, timestamp(0).into());
+    assert_eq!(refused, Some(WriteOutcome::Refused(Refused::TimestampFromFuture)));
 }
 
 #[test]
 fn nodes_that_write_above_the_same_timestamp_get_different_ones() {
     let written = [1, 2, 3].map(|me| {
         let mut solo = Solo::member(me, &formed(3, (3, 2, 2)));
-        let out = solo.ask(put("k"));
+        let out = solo.submit(put("k"));
         let peer = if me == 2 { N3 } else { N2 };
-        let again = solo.written(peer, tag(&out), WriteOutcome::StaleStamp { latest: stamp(HOUR_MS) });
+        let again = solo.written(peer, tag(&out), WriteOutcome::StaleTimestamp { latest: timestamp(HOUR_MS) });
         own_write(&again).1.written
     });
     assert!(written[0] != written[1] && written[1] != written[2] && written[0] != written[2], "{written:?}");
@@ -148,21 +148,21 @@ fn nodes_that_write_above_the_same_timestamp_get_different_ones() {
 fn a_ttl_counts_from_the_wall_clock() {
     let mut solo = solo();
     ahead(&mut solo, N2, 2 * HOUR_MS);
-    let out = solo.ask(Request { ttl_ms: Some(60_000), ..put("k") });
+    let out = solo.submit(Request { ttl_ms: Some(60_000), ..put("k") });
     let (_, version) = own_write(&out);
     assert_eq!(version.expires_ms, solo.now.wall_ms + 60_000);
-    let again = solo.written(N2, tag(&out), WriteOutcome::StaleStamp { latest: stamp(3 * HOUR_MS) });
+    let again = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest: timestamp(3 * HOUR_MS) });
     assert_eq!(own_write(&again).1.expires_ms, version.expires_ms);
 }
 
 #[test]
 fn a_retimestamped_write_ignores_a_wall_clock_that_has_jumped() {
     let mut solo = solo();
-    let out = solo.ask(put("k"));
+    let out = solo.submit(put("k"));
     solo.now.wall_ms += 2 * HOUR_MS;
-    let clock = Clocks { hybrid: stamp(7), wall_ms: stamp(0).ms() };
-    let message = Message::Written { tag: tag(&out), outcome: WriteOutcome::StaleStamp { latest: stamp(5) } };
+    let clock = Clocks { hybrid: timestamp(7), wall_ms: timestamp(0).ms() };
+    let message = Message::Written { tag: tag(&out), outcome: WriteOutcome::StaleTimestamp { latest: timestamp(5) } };
     let again = solo.feed(Input::Peer { from: N2, clock, message });
     let written = own_write(&again).1.written;
-    assert!(written > stamp(7) && written < stamp(1_000), "{written:?}");
+    assert!(written > timestamp(7) && written < timestamp(1_000), "{written:?}");
 }

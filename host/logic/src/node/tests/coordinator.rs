@@ -1,7 +1,7 @@
 //! Tests of the node as a coordinator.
 
-use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag, write_of};
-use crate::cluster::Standing;
+use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp, write_of};
+use crate::cluster::MemberState;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -13,7 +13,7 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
-use crate::testing::{FIRST, Rules, done, formed, key, owners, stranger, version};
+use crate::testing::{FIRST, FakeResolver, done, formed, key, non_owner, owners, version};
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
@@ -50,24 +50,24 @@ fn values(reply: Option<Reply>) -> Vec<Option<Bytes>> {
 #[test]
 fn a_write_that_times_out_reports_its_number_of_acks() {
     let mut solo = solo();
-    let out = solo.ask(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
-    assert_eq!(solo.held_here(&out), []);
-    assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Held), []);
+    let out = solo.submit(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
+    assert_eq!(solo.store_local(&out), []);
+    assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Stored), []);
     assert_eq!(reply(&solo.after(99)), None);
     let timeout = OpError::Timeout { write: true, acks: 2, needed: 3, owners: 3, hints: 0 };
     assert_eq!(reply(&solo.after(1)), Some(Err(timeout)));
     assert!(solo.is_idle());
-    assert_eq!(solo.written(N3, tag(&out), WriteOutcome::Held), [], "a late ack is ignored");
+    assert_eq!(solo.written(N3, tag(&out), WriteOutcome::Stored), [], "a late ack is ignored");
 }
 
 #[test]
 fn with_w_1_and_r_1_the_local_store_is_enough() {
     let mut solo = solo();
-    let out = solo.ask(Request { quorum: Some(1), ..put("v") });
-    assert_eq!(acks(reply(&solo.held_here(&out))), 1);
-    let out = solo.ask(Request { quorum: Some(1), ..get() });
+    let out = solo.submit(Request { quorum: Some(1), ..put("v") });
+    assert_eq!(acks(reply(&solo.store_local(&out))), 1);
+    let out = solo.submit(Request { quorum: Some(1), ..get() });
     assert_eq!(sends(&out), [], "no peer is asked");
-    let record = Record::of(version(1, 1, stamp(0), Some("v")));
+    let record = Record::of(version(1, 1, timestamp(0), Some("v")));
     let out = solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(record))));
     assert_eq!(values(reply(&out)), [Some(Bytes::from_static(b"v"))]);
 }
@@ -75,7 +75,7 @@ fn with_w_1_and_r_1_the_local_store_is_enough() {
 #[test]
 fn a_get_of_a_missing_key_returns_no_versions() {
     let mut solo = solo();
-    let out = solo.ask(get());
+    let out = solo.submit(get());
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     let out = solo.found(N3, tag(&out), ReadOutcome::Digest(Record::default().digest()));
     assert_eq!(values(reply(&out)), []);
@@ -84,30 +84,30 @@ fn a_get_of_a_missing_key_returns_no_versions() {
 #[test]
 fn a_request_is_forwarded_at_most_once() {
     let state = formed(4, (3, 2, 2));
-    let stranger = stranger(&state, &key("k"));
-    let mut solo = Solo::member(stranger.0, &state);
-    let out = solo.ask(put("v"));
+    let sender = non_owner(&state, &key("k"));
+    let mut solo = Solo::member(sender.0, &state);
+    let out = solo.submit(put("v"));
     let [(owner, Message::Forward { tag, request, remaining_ms, .. })] = &sends(&out)[..] else { panic!("{out:?}") };
     assert!(owners(&state, &key("k")).contains(owner));
     assert_eq!(*remaining_ms, Limits::default().deadline_default_ms);
 
     // The owner coordinates the write, and replies to the forwarding node.
     let mut owner = Solo::member(owner.0, &state);
-    let handed =
+    let forward =
         Message::Forward { tag: *tag, request: request.clone(), remaining_ms: 50, incarnation: Incarnation(0) };
-    let out = owner.hear(stranger, handed.clone());
-    owner.held_here(&out);
+    let out = owner.receive(sender, forward.clone());
+    owner.store_local(&out);
     let helper = sends(&out)[0].0;
-    let question = super::solo::tag(&out);
-    let out = owner.written(helper, question, WriteOutcome::Held);
-    let [(to, Message::Forwarded { reply: said, .. })] = &sends(&out)[..] else { panic!("{out:?}") };
-    assert_eq!((*to, said.is_ok()), (stranger, true));
-    let out = solo.hear(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: said.clone() });
-    assert_eq!(reply(&out), Some(said.clone()));
+    let write_tag = super::solo::tag(&out);
+    let out = owner.written(helper, write_tag, WriteOutcome::Stored);
+    let [(to, Message::Forwarded { reply: answer, .. })] = &sends(&out)[..] else { panic!("{out:?}") };
+    assert_eq!((*to, answer.is_ok()), (sender, true));
+    let out = solo.receive(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
+    assert_eq!(reply(&out), Some(answer.clone()));
 
     // A non-owner that receives a forwarded request coordinates it itself, as the sender may have a different ring.
-    let mut lost = Solo::member(stranger.0, &state);
-    let out = lost.hear(owner.node.me, handed);
+    let mut lost = Solo::member(sender.0, &state);
+    let out = lost.receive(owner.node.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
     assert_eq!(asked, owners(&state, &key("k")));
     assert!(sends(&out).iter().all(|(_, message)| matches!(message, Message::Write { fresh: true, .. })), "{out:?}");
@@ -117,8 +117,8 @@ fn a_request_is_forwarded_at_most_once() {
 #[test]
 fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     let state = formed(4, (3, 2, 2));
-    let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
-    let first = sends(&solo.ask(get()))[0].0;
+    let mut solo = Solo::member(non_owner(&state, &key("k")).0, &state);
+    let first = sends(&solo.submit(get()))[0].0;
     let out = solo.link(first, false);
     let [(second, Message::Forward { .. })] = &sends(&out)[..] else { panic!("{out:?}") };
     assert_ne!(first, *second);
@@ -131,7 +131,7 @@ fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     assert_eq!(solo.refusal(put("v")), Err(OpError::NoOwner), "no owner is linked");
 
     solo.link(first, true);
-    let [(to, Message::Forward { .. })] = &sends(&solo.ask(put("v")))[..] else { panic!() };
+    let [(to, Message::Forward { .. })] = &sends(&solo.submit(put("v")))[..] else { panic!() };
     let unknown = OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0 };
     assert_eq!(reply(&solo.link(*to, false)), Some(Err(unknown)));
     assert!(solo.is_idle());
@@ -140,19 +140,19 @@ fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
 #[test]
 fn a_write_is_retimestamped_above_an_owners_later_timestamp() {
     let mut solo = solo();
-    let out = solo.ask(put("v"));
+    let out = solo.submit(put("v"));
     let (_, before) = own_write(&out);
     let latest = Hlc(before.written.0 + 1_000);
-    let again = solo.written(N2, tag(&out), WriteOutcome::StaleStamp { latest });
+    let again = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest });
     let (_, after) = own_write(&again);
     assert!(after.written > latest && after.dot != before.dot && after.value == before.value);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
     // Answers to the first attempt are ignored.
-    assert_eq!(solo.held_here(&out), []);
-    assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Held), []);
-    solo.held_here(&again);
-    assert_eq!(acks(reply(&solo.written(N3, tag(&again), WriteOutcome::Held))), 2);
-    assert_eq!(solo.node.figures().restamps, 1);
+    assert_eq!(solo.store_local(&out), []);
+    assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Stored), []);
+    solo.store_local(&again);
+    assert_eq!(acks(reply(&solo.written(N3, tag(&again), WriteOutcome::Stored))), 2);
+    assert_eq!(solo.node.stats().retimestamps, 1);
     assert!(solo.is_idle());
 }
 
@@ -160,17 +160,17 @@ fn a_write_is_retimestamped_above_an_owners_later_timestamp() {
 fn a_write_of_an_old_epoch_is_written_again_in_the_new_one() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let out = solo.ask(put("v"));
+    let out = solo.submit(put("v"));
     let stale = WriteOutcome::StaleEpoch { current: Epoch(3) };
     assert_eq!(solo.written(N2, tag(&out), stale), [], "this node is not in epoch 3 yet");
     state.epoch = Epoch(2);
-    assert_eq!(solo.learn(&state), [], "still not in epoch 3");
+    assert_eq!(solo.set_state(&state), [], "still not in epoch 3");
     state.epoch = Epoch(3);
-    let again = solo.learn(&state);
+    let again = solo.set_state(&state);
     let (_, version) = own_write(&again);
     assert_eq!(version.epoch, Epoch(3));
-    solo.held_here(&again);
-    assert_eq!(acks(reply(&solo.written(N2, tag(&again), WriteOutcome::Held))), 2);
+    solo.store_local(&again);
+    assert_eq!(acks(reply(&solo.written(N2, tag(&again), WriteOutcome::Stored))), 2);
     assert!(solo.is_idle());
 }
 
@@ -178,13 +178,13 @@ fn a_write_of_an_old_epoch_is_written_again_in_the_new_one() {
 fn a_write_that_cannot_be_sent_again_never_claims_that_nothing_was_written() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let out = solo.ask(put("v"));
-    solo.held_here(&out);
+    let out = solo.submit(put("v"));
+    solo.store_local(&out);
     solo.written(N2, tag(&out), WriteOutcome::StaleEpoch { current: Epoch(3) });
     state.epoch = Epoch(3);
     // The keyspace is unknown to this node, but was not dropped.
     (state.keyspaces, state.keyspace_next) = (BTreeMap::new(), 0);
-    let unknown = reply(&solo.learn(&state));
+    let unknown = reply(&solo.set_state(&state));
     assert!(matches!(unknown, Some(Err(OpError::Timeout { write: true, acks: 1, .. }))), "{unknown:?}");
 }
 
@@ -192,13 +192,13 @@ fn a_write_that_cannot_be_sent_again_never_claims_that_nothing_was_written() {
 fn requests_fail_with_unknown_keyspace_if_it_is_dropped_meanwhile() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let (write, read) = (solo.ask(put("v")), solo.ask(get()));
+    let (write, read) = (solo.submit(put("v")), solo.submit(get()));
     let current = Epoch(3);
     solo.written(N2, tag(&write), WriteOutcome::StaleEpoch { current });
-    solo.hear(N2, Message::Found { tag: tag(&read), outcome: ReadOutcome::StaleEpoch { current } });
+    solo.receive(N2, Message::Found { tag: tag(&read), outcome: ReadOutcome::StaleEpoch { current } });
     state.epoch = current;
     state.keyspaces.remove(&key("k").keyspace);
-    let out = solo.learn(&state);
+    let out = solo.set_state(&state);
     let refused = |effect: &&Effect| match effect {
         Effect::Reply { reply: Err(OpError::UnknownKeyspace(id)), .. } => state.is_dropped(*id),
         _ => false,
@@ -209,8 +209,8 @@ fn requests_fail_with_unknown_keyspace_if_it_is_dropped_meanwhile() {
 #[test]
 fn requests_lost_with_a_link_are_sent_again() {
     let mut solo = solo();
-    let write = solo.ask(put("v"));
-    let read = solo.ask(get());
+    let write = solo.submit(put("v"));
+    let read = solo.submit(get());
     let [(peer, _)] = sends(&read)[..] else { panic!("{read:?}") };
     let other = sends(&solo.link(peer, false));
     assert!(
@@ -224,31 +224,31 @@ fn requests_lost_with_a_link_are_sent_again() {
 #[test]
 fn a_node_whose_clock_is_off_coordinates_no_writes() {
     let mut solo = solo();
-    solo.feed(Input::Clock { from: N2, clock: stamp(900).into() });
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "a single peer's clock may itself be wrong");
-    solo.feed(Input::Clock { from: N3, clock: stamp(800).into() });
+    solo.feed(Input::Clock { from: N2, clock: timestamp(900).into() });
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2, "a single peer's clock may itself be wrong");
+    solo.feed(Input::Clock { from: N3, clock: timestamp(800).into() });
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: -900 }));
-    assert_eq!(sends(&solo.ask(get())).len(), 1, "reads need no timestamp");
+    assert_eq!(sends(&solo.submit(get())).len(), 1, "reads need no timestamp");
     for peer in [N2, N3] {
-        solo.feed(Input::Clock { from: peer, clock: stamp(0).into() });
+        solo.feed(Input::Clock { from: peer, clock: timestamp(0).into() });
     }
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "the clocks agree again");
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2, "the clocks agree again");
 }
 
 #[test]
 fn a_removed_member_does_not_count_in_the_clock_check() {
     let mut state = formed(4, (3, 2, 2));
     let mut solo = Solo::new(1, Limits::default());
-    solo.learn(&state);
+    solo.set_state(&state);
     for (peer, ms) in [(2, 0), (3, 900), (4, 900)] {
         solo.link(NodeId(peer), true);
-        solo.feed(Input::Clock { from: NodeId(peer), clock: stamp(ms).into() });
+        solo.feed(Input::Clock { from: NodeId(peer), clock: timestamp(ms).into() });
     }
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: -900 }));
     state.members.remove(&N3);
-    solo.learn(&state);
-    solo.feed(Input::Clock { from: N3, clock: stamp(900).into() });
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2, "one of two peers is not a majority");
+    solo.set_state(&state);
+    solo.feed(Input::Clock { from: N3, clock: timestamp(900).into() });
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2, "one of two peers is not a majority");
 }
 
 #[test]
@@ -256,7 +256,7 @@ fn a_jump_of_the_local_clock_is_detected_before_the_next_frame() {
     let mut solo = solo();
     solo.now.mono_us += 2_000_000;
     solo.now.wall_ms += 2_000;
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2);
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
     solo.now.wall_ms += 10_000;
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: 10_000 }));
     // A partitioned node still uses the last clocks that it received.
@@ -265,38 +265,38 @@ fn a_jump_of_the_local_clock_is_detected_before_the_next_frame() {
     }
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: 10_000 }));
     solo.now.wall_ms -= 10_000;
-    own_write(&solo.ask(put("v")));
+    own_write(&solo.submit(put("v")));
 }
 
 #[test]
 fn a_node_that_knows_no_peers_clock_coordinates_no_writes() {
     let state = formed(3, (3, 2, 2));
     let mut solo = Solo::new(1, Limits::default());
-    solo.learn(&state);
+    solo.set_state(&state);
     for peer in [N2, N3] {
         solo.link(peer, true);
     }
     assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted), "it could store a wrong timestamp");
-    assert_eq!(sends(&solo.ask(get())).len(), 1);
-    solo.feed(Input::Clock { from: N3, clock: stamp(0).into() });
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2);
+    assert_eq!(sends(&solo.submit(get())).len(), 1);
+    solo.feed(Input::Clock { from: N3, clock: timestamp(0).into() });
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
     // A node without peers has no clock to wait for.
     let mut alone = state.clone();
     alone.members.retain(|node, _| node.0 == 1);
     let mut solo = Solo::new(1, Limits::default());
-    solo.learn(&alone);
-    assert!(solo.node.hears_clocks());
+    solo.set_state(&alone);
+    assert!(solo.node.can_check_clock());
 }
 
 #[test]
 fn a_retry_of_a_completed_write_is_not_applied_again() {
     let mut solo = solo();
     let put = |value| Request { request_id: Some(5), ..put(value) };
-    let out = solo.ask(put("v"));
-    assert_eq!(solo.refusal(put("v")), Err(OpError::UnderWay));
-    solo.held_here(&out);
-    let said = reply(&solo.written(N2, tag(&out), WriteOutcome::Held));
-    assert_eq!(said, Some(solo.refusal(put("v"))));
+    let out = solo.submit(put("v"));
+    assert_eq!(solo.refusal(put("v")), Err(OpError::InProgress));
+    solo.store_local(&out);
+    let answer = reply(&solo.written(N2, tag(&out), WriteOutcome::Stored));
+    assert_eq!(answer, Some(solo.refusal(put("v"))));
     assert!(matches!(solo.refusal(put("other")), Err(OpError::Invalid(_))));
     assert!(solo.is_idle());
 }
@@ -305,9 +305,9 @@ fn a_retry_of_a_completed_write_is_not_applied_again() {
 fn the_ids_of_batch_items_do_not_collide_with_sequential_request_ids() {
     let mut solo = solo();
     let items = vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 3];
-    solo.ask(Request { request_id: Some(5), ..Request::new(Operation::Batch { items }) });
+    solo.submit(Request { request_id: Some(5), ..Request::new(Operation::Batch { items }) });
     for id in 4..9 {
-        let out = solo.ask(Request { request_id: Some(id), ..put("v") });
+        let out = solo.submit(Request { request_id: Some(id), ..put("v") });
         assert_eq!(reply(&out), None, "id {id} is new");
     }
 }
@@ -316,12 +316,12 @@ fn the_ids_of_batch_items_do_not_collide_with_sequential_request_ids() {
 fn a_retry_after_an_unknown_outcome_sends_the_same_version() {
     let mut solo = solo();
     let put = || Request { request_id: Some(5), deadline_ms: Some(100), ttl_ms: Some(60_000), ..put("v") };
-    let (_, first) = own_write(&solo.ask(put()));
+    let (_, first) = own_write(&solo.submit(put()));
     assert!(matches!(reply(&solo.after(100)), Some(Err(OpError::Timeout { acks: 0, .. }))));
-    let out = solo.ask(put());
+    let out = solo.submit(put());
     assert_eq!(own_write(&out).1, first, "the version must be identical, or owners would never converge");
-    solo.held_here(&out);
-    assert_eq!(acks(reply(&solo.written(N3, tag(&out), WriteOutcome::Held))), 2);
+    solo.store_local(&out);
+    assert_eq!(acks(reply(&solo.written(N3, tag(&out), WriteOutcome::Stored))), 2);
 }
 
 #[test]
@@ -329,19 +329,19 @@ fn a_retry_after_an_unknown_outcome_in_an_old_epoch_is_a_new_write() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let put = || Request { request_id: Some(5), deadline_ms: Some(100), ..put("v") };
-    let (_, first) = own_write(&solo.ask(put()));
+    let (_, first) = own_write(&solo.submit(put()));
     solo.after(100);
     state.epoch = Epoch(3);
-    solo.learn(&state);
-    let (_, second) = own_write(&solo.ask(put()));
+    solo.set_state(&state);
+    let (_, second) = own_write(&solo.submit(put()));
     assert!(second.dot != first.dot && second.epoch == Epoch(3));
 }
 
 #[test]
 fn owners_that_differ_are_asked_for_their_records_and_merged() {
     let mut solo = solo();
-    let (old, new) = (version(2, 1, stamp(1), Some("old")), version(3, 1, stamp(2), Some("new")));
-    let out = solo.ask(get());
+    let (old, new) = (version(2, 1, timestamp(1), Some("old")), version(3, 1, timestamp(2), Some("new")));
+    let out = solo.submit(get());
     let [(peer, Message::Read { want: Want::Digest, .. })] = sends(&out)[..] else { panic!("{out:?}") };
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::of(old)))));
     let fetch = solo.found(peer, tag(&out), ReadOutcome::Digest(Record::of(new.clone()).digest()));
@@ -349,34 +349,34 @@ fn owners_that_differ_are_asked_for_their_records_and_merged() {
     assert_eq!(*to, peer);
     let out = solo.found(peer, *tag, ReadOutcome::Record(Record::of(new)));
     assert_eq!(values(reply(&out)), [Some(Bytes::from_static(b"new"))]);
-    assert_eq!(solo.node.figures().records_fetched, 1);
+    assert_eq!(solo.node.stats().records_fetched, 1);
 }
 
 #[test]
 fn a_failing_resolver_shows_all_siblings_until_it_works_again() {
     let mut solo = solo();
     let ask = |solo: &mut Solo| {
-        let (old, new) = (version(2, 1, stamp(1), Some("old")), version(3, 1, stamp(2), Some("new")));
-        let out = solo.ask(get());
+        let (old, new) = (version(2, 1, timestamp(1), Some("old")), version(3, 1, timestamp(2), Some("new")));
+        let out = solo.submit(get());
         solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::of(old)))));
         values(reply(&solo.found(N3, tag(&out), ReadOutcome::Record(Record::of(new)))))
     };
-    for broken in [Rules::Fail, Rules::Nonsense, Rules::Short] {
+    for broken in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short] {
         solo.rules = broken;
         assert_eq!(ask(&mut solo), [Some(Bytes::from_static(b"old")), Some(Bytes::from_static(b"new"))]);
     }
-    solo.rules = Rules::Work;
+    solo.rules = FakeResolver::Work;
     assert_eq!(ask(&mut solo), [Some(Bytes::from_static(b"new"))]);
 }
 
 #[test]
 fn a_read_survives_a_failure_of_the_local_store() {
     let mut solo = solo();
-    let out = solo.ask(get());
+    let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
-    let question = tag(&out);
+    let read_tag = tag(&out);
     let digest = Record::default().digest();
-    assert_eq!(solo.found(peer, question, ReadOutcome::Digest(digest)), []);
+    assert_eq!(solo.found(peer, read_tag, ReadOutcome::Digest(digest)), []);
     let failed = ReadOutcome::Refused(Refused::Store);
     let fetch = sends(&solo.feed(done(own_read(&out), Outcome::Found(failed))));
     let [(first, Message::Read { want: Want::Record, .. }), (other, Message::Read { want: Want::Digest, .. })] =
@@ -385,8 +385,8 @@ fn a_read_survives_a_failure_of_the_local_store() {
         panic!("a record from the one that answered, a digest from the other: {fetch:?}")
     };
     assert!(first == peer && other != peer);
-    solo.found(peer, question, ReadOutcome::Record(Record::default()));
-    let out = solo.found(other, question, ReadOutcome::Digest(digest));
+    solo.found(peer, read_tag, ReadOutcome::Record(Record::default()));
+    let out = solo.found(other, read_tag, ReadOutcome::Digest(digest));
     assert_eq!(values(reply(&out)), []);
     assert!(solo.is_idle());
 }
@@ -401,18 +401,18 @@ fn a_batch_replies_in_item_order_whatever_the_outcomes() {
         expires_ms: None,
     };
     let items = vec![item("good", Some("v")), item("full", Some("v")), item("slow", None)];
-    let out = solo.ask(Request { deadline_ms: Some(100), ..Request::new(Operation::Batch { items }) });
+    let out = solo.submit(Request { deadline_ms: Some(100), ..Request::new(Operation::Batch { items }) });
     let jobs: Vec<_> =
         out.iter().filter_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job.job) } else { None }).collect();
     let to_n2 = sends(&out).into_iter().filter(|(to, _)| *to == N2);
     let tags: Vec<_> =
         to_n2.filter_map(|(_, m)| if let Message::Write { tag, .. } = m { Some(tag) } else { None }).collect();
-    solo.feed(done(jobs[2], Outcome::Written(WriteOutcome::Held)));
+    solo.feed(done(jobs[2], Outcome::Written(WriteOutcome::Stored)));
     for peer in [N2, N3] {
         solo.written(peer, tags[1], WriteOutcome::Refused(Refused::DiskFull));
     }
-    solo.written(N2, tags[0], WriteOutcome::Held);
-    assert_eq!(reply(&solo.feed(done(jobs[0], Outcome::Written(WriteOutcome::Held)))), None);
+    solo.written(N2, tags[0], WriteOutcome::Stored);
+    assert_eq!(reply(&solo.feed(done(jobs[0], Outcome::Written(WriteOutcome::Stored)))), None);
     let Some(Ok(Answer::Batch { replies })) = reply(&solo.after(100)) else { panic!("no reply at the deadline") };
     assert!(matches!(replies[0], Ok(Answer::Written { acks: 2, .. })));
     assert!(matches!(&replies[1], Err(OpError::QuorumLost { acks: 0, refused, .. }) if refused == "its disk is full"));
@@ -446,7 +446,7 @@ fn an_oversized_request_is_refused_before_it_starts() {
             other => panic!("{operation:?}: {other:?}"),
         }
     }
-    assert_eq!(sends(&solo.ask(Request::new(batch(2, 16)))).len(), 4, "the limit is inclusive");
+    assert_eq!(sends(&solo.submit(Request::new(batch(2, 16)))).len(), 4, "the limit is inclusive");
 }
 
 #[test]
@@ -473,27 +473,27 @@ fn an_invalid_request_is_refused() {
 fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
     let limits = Limits { operations_max: 2, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.ask(put("v"));
-    solo.ask(get());
+    let first = solo.submit(put("v"));
+    solo.submit(get());
     assert_eq!(solo.refusal(get()), Err(OpError::Busy { operations: 2 }));
-    solo.held_here(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Held);
+    solo.store_local(&first);
+    solo.written(N2, tag(&first), WriteOutcome::Stored);
     let batch =
         Operation::Batch { items: vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 2] };
     assert_eq!(solo.refusal(Request::new(batch)), Err(OpError::Busy { operations: 1 }), "a batch counts its items");
-    assert_eq!(sends(&solo.ask(get())).len(), 1);
+    assert_eq!(sends(&solo.submit(get())).len(), 1);
 }
 
 #[test]
 fn values_of_writes_in_flight_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.ask(put("123456789012"));
+    let first = solo.submit(put("123456789012"));
     assert_eq!(sends(&first).len(), 2, "a single write may exceed the limit");
     assert_eq!(solo.refusal(put("v")), Err(OpError::Busy { operations: 1 }));
-    solo.held_here(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Held);
-    assert_eq!(sends(&solo.ask(put("v"))).len(), 2);
+    solo.store_local(&first);
+    solo.written(N2, tag(&first), WriteOutcome::Stored);
+    assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn values_of_reads_in_flight_are_bounded_in_bytes() {
     let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some("123456789012"))));
-    let [first, second] = [solo.ask(get()), solo.ask(get())].map(|out| own_read(&out));
+    let [first, second] = [solo.submit(get()), solo.submit(get())].map(|out| own_read(&out));
     assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "a single read may exceed it");
     let out = solo.feed(done(second, Outcome::Found(large())));
     assert_eq!(reply(&out), Some(Err(OpError::Busy { operations: 2 })));
@@ -518,7 +518,7 @@ fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
     let put = Request::new(Operation::Put { key: Key { keyspace: FIRST, ..key("k") }, value: Bytes::new() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put.clone() });
     assert!(matches!(&refused, Err(OpError::Invalid(why)) if why.contains("without a lifetime")), "{refused:?}");
-    assert_eq!(own_write(&solo.ask(put)).1.expires_ms, 0);
+    assert_eq!(own_write(&solo.submit(put)).1.expires_ms, 0);
 }
 
 #[test]
@@ -528,22 +528,22 @@ fn requests_fail_until_the_cluster_has_a_ring() {
     state.ring = None;
     let mut solo = Solo::new(1, Limits::default());
     assert_eq!(solo.refusal(get()), Err(OpError::Forming { joined: 0, expected: 0 }));
-    solo.learn(&state);
+    solo.set_state(&state);
     assert_eq!(solo.refusal(put("v")), Err(OpError::Forming { joined: 2, expected: 3 }));
 }
 
 #[test]
 fn a_node_without_an_incarnation_reads_but_does_not_write() {
     let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&NodeId(1)).unwrap().opening = 99;
+    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 99;
     let mut solo = Solo::member(1, &state);
     assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted));
-    assert_eq!(sends(&solo.ask(get())).len(), 1);
+    assert_eq!(sends(&solo.submit(get())).len(), 1);
     assert!(!solo.node.is_fenced(), "the epoch log still has the previous boot id");
-    state.members.get_mut(&NodeId(1)).unwrap().opening = 1;
-    solo.learn(&state);
+    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 1;
+    solo.set_state(&state);
     assert_eq!(solo.node.incarnation(), Incarnation(1));
-    assert_eq!(own_write(&solo.ask(put("v"))).1.dot.incarnation, Incarnation(1));
+    assert_eq!(own_write(&solo.submit(put("v"))).1.dot.incarnation, Incarnation(1));
 }
 
 #[test]
@@ -552,39 +552,39 @@ fn a_later_boot_fences_this_process() {
     let mut solo = Solo::member(1, &state);
     assert!(!solo.node.is_fenced());
     let member = state.members.get_mut(&NodeId(1)).unwrap();
-    (member.opening, member.incarnation) = (99, Incarnation(9));
-    solo.learn(&state);
+    (member.boot_id, member.incarnation) = (99, Incarnation(9));
+    solo.set_state(&state);
     assert!(solo.node.is_fenced());
     assert_eq!(solo.node.incarnation(), Incarnation(1), "it keeps its own incarnation");
     state.members.remove(&NodeId(1));
-    solo.learn(&state);
+    solo.set_state(&state);
     assert!(solo.node.is_fenced(), "a removed member is fenced");
 }
 
 #[test]
 fn an_answer_to_the_previous_process_is_ignored() {
     let mut before = solo();
-    let asked = before.ask(put("v"));
+    let asked = before.submit(put("v"));
     // The node restarts. Owners may still answer the requests of the previous process.
     let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&NodeId(1)).unwrap().opening = 0x5EED_0000_0000_0000_0000_0004;
+    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 0x5EED_0000_0000_0000_0000_0004;
     let mut after = Solo::member(1, &formed(3, (3, 2, 2)));
     after.node = crate::node::Node::new(crate::node::NodeOptions {
         me: NodeId(1),
-        opening: 0x5EED_0000_0000_0000_0000_0004,
+        boot_id: 0x5EED_0000_0000_0000_0000_0004,
         limits: Limits::default(),
         gossip: crate::cluster::gossip::GossipSettings::default(),
         seed: 1,
-        unsure: Vec::new(),
+        unverified: Vec::new(),
     });
-    after.learn(&state);
+    after.set_state(&state);
     for peer in [N2, N3] {
         after.link(peer, true);
-        after.feed(Input::Clock { from: peer, clock: stamp(0).into() });
+        after.feed(Input::Clock { from: peer, clock: timestamp(0).into() });
     }
-    let mut out = after.ask(put("another"));
+    let mut out = after.submit(put("another"));
     for peer in [N2, N3] {
-        out.extend(after.written(peer, tag(&asked), WriteOutcome::Held));
+        out.extend(after.written(peer, tag(&asked), WriteOutcome::Stored));
     }
     assert_eq!(reply(&out), None, "no owner has stored this write yet");
 }
@@ -593,11 +593,11 @@ fn an_answer_to_the_previous_process_is_ignored() {
 #[test]
 fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&N2).unwrap().standing = Standing::Dead;
+    state.members.get_mut(&N2).unwrap().state = MemberState::Dead;
     let mut solo = Solo::member(1, &state);
-    let asked = solo.ask(put("v"));
-    assert_eq!(reply(&solo.held_here(&asked)), None);
-    assert_eq!(solo.written(N2, tag(&asked), WriteOutcome::Held), []);
-    assert_eq!(acks(reply(&solo.written(N3, tag(&asked), WriteOutcome::Held))), 2);
-    assert_eq!(solo.hear(N2, write_of(&key("k"), version(2, 1, stamp(0), Some("v")), true)), []);
+    let asked = solo.submit(put("v"));
+    assert_eq!(reply(&solo.store_local(&asked)), None);
+    assert_eq!(solo.written(N2, tag(&asked), WriteOutcome::Stored), []);
+    assert_eq!(acks(reply(&solo.written(N3, tag(&asked), WriteOutcome::Stored))), 2);
+    assert_eq!(solo.receive(N2, write_of(&key("k"), version(2, 1, timestamp(0), Some("v")), true)), []);
 }

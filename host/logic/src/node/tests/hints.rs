@@ -1,6 +1,6 @@
 //! Tests of hinted handoff.
 
-use super::solo::{Solo, reply, sends, stamp, tag};
+use super::solo::{Solo, reply, sends, tag, timestamp};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::limits::Limits;
 use crate::model::version::Version;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
-const HELD: WriteOutcome = WriteOutcome::Held;
+const STORED: WriteOutcome = WriteOutcome::Stored;
 const BUSY: WriteOutcome = WriteOutcome::Refused(Refused::Busy);
 
 fn put(value: &str) -> Request {
@@ -25,12 +25,12 @@ fn put(value: &str) -> Request {
 }
 
 /// Node 1 of three, and its disk.
-struct Keeper {
+struct Fixture {
     solo: Solo,
     disk: Disk,
 }
 
-impl Keeper {
+impl Fixture {
     fn new(limits: Limits) -> Self {
         Self { solo: Solo::bounded(1, &formed(3, (3, 2, 2)), limits), disk: Disk::default() }
     }
@@ -52,19 +52,19 @@ impl Keeper {
 
     /// Runs a put that nodes 1 and 2 acknowledge.
     fn put(&mut self, value: &str) -> (Tag, Vec<Effect>) {
-        let out = self.solo.ask(put(value));
-        self.solo.held_here(&out);
-        let won = self.solo.written(N2, tag(&out), HELD);
+        let out = self.solo.submit(put(value));
+        self.solo.store_local(&out);
+        let won = self.solo.written(N2, tag(&out), STORED);
         assert!(reply(&won).is_some());
         (tag(&out), self.work(won))
     }
 
     /// Runs puts while node 3 is down, so that each leaves a hint.
-    fn owing(limits: Limits, values: &[&str]) -> Self {
-        let mut keeper = Self::new(limits);
-        keeper.solo.link(N3, false);
-        values.iter().for_each(|value| drop(keeper.put(value)));
-        keeper
+    fn with_hints(limits: Limits, values: &[&str]) -> Self {
+        let mut fixture = Self::new(limits);
+        fixture.solo.link(N3, false);
+        values.iter().for_each(|value| drop(fixture.put(value)));
+        fixture
     }
 
     fn link(&mut self, up: bool) -> Vec<(Tag, Version)> {
@@ -82,12 +82,12 @@ impl Keeper {
         hinted(&self.work(out))
     }
 
-    fn owed(&self) -> u64 {
-        self.solo.node.hints().map(|(owner, owed)| if owner == N3 { owed.count } else { panic!("{owner}") }).sum()
+    fn pending(&self) -> u64 {
+        self.solo.node.hints().map(|(owner, pending)| if owner == N3 { pending.count } else { panic!("{owner}") }).sum()
     }
 
     fn dropped(&self, why: HintDropped) -> u64 {
-        self.solo.node.figures().hints_dropped[why as usize]
+        self.solo.node.stats().hints_dropped[why as usize]
     }
 }
 
@@ -109,249 +109,252 @@ fn values(hints: &[(Tag, Version)]) -> Vec<&[u8]> {
 
 #[test]
 fn a_put_that_all_owners_acknowledge_leaves_no_hint() {
-    let mut keeper = Keeper::new(Limits::default());
-    let out = keeper.solo.ask(put("v"));
-    let mut after = keeper.solo.held_here(&out);
-    after.extend(keeper.solo.written(N2, tag(&out), HELD));
-    after.extend(keeper.solo.written(N3, tag(&out), HELD));
+    let mut fixture = Fixture::new(Limits::default());
+    let out = fixture.solo.submit(put("v"));
+    let mut after = fixture.solo.store_local(&out);
+    after.extend(fixture.solo.written(N2, tag(&out), STORED));
+    after.extend(fixture.solo.written(N3, tag(&out), STORED));
     assert!(matches!(after[..], [Effect::Reply { .. }]), "{after:?}");
-    assert!(keeper.solo.is_still() && keeper.disk.stats().batches == 0);
+    assert!(fixture.solo.is_quiet() && fixture.disk.stats().batches == 0);
 }
 
 #[test]
 fn an_owner_that_was_down_gets_its_hints_in_order() {
-    let mut keeper = Keeper::owing(Limits::default(), &["1", "2", "3"]);
-    assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.disk.stats().fsyncs), (3, 3, 0));
-    assert!(keeper.solo.is_still(), "no write lingers for an owner that is down");
-    let sent = keeper.link(true);
+    let mut fixture = Fixture::with_hints(Limits::default(), &["1", "2", "3"]);
+    assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.disk.stats().fsyncs), (3, 3, 0));
+    assert!(fixture.solo.is_quiet(), "no write lingers for an owner that is down");
+    let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"1", b"2", b"3"]);
     for (tag, _) in &sent {
-        assert_eq!((keeper.owed(), keeper.disk.hints().len()), (3, 3), "kept until all are acknowledged");
-        assert_eq!(keeper.answer(*tag, HELD), []);
+        assert_eq!((fixture.pending(), fixture.disk.hints().len()), (3, 3), "kept until all are acknowledged");
+        assert_eq!(fixture.answer(*tag, STORED), []);
     }
-    assert!(keeper.disk.hints().is_empty() && keeper.owed() == 0);
-    let figures = keeper.solo.node.figures();
-    assert_eq!((figures.hints_kept, figures.hints_replayed, figures.hints_dropped), (3, 3, [0; 5]));
+    assert!(fixture.disk.hints().is_empty() && fixture.pending() == 0);
+    let stats = fixture.solo.node.stats();
+    assert_eq!((stats.hints_kept, stats.hints_replayed, stats.hints_dropped), (3, 3, [0; 5]));
 }
 
 #[test]
 fn hints_whose_answers_may_be_lost_are_sent_again_at_once() {
-    let mut keeper = Keeper::owing(Limits::default(), &["1", "2"]);
-    let sent = keeper.link(true);
-    assert_eq!(keeper.answer(sent[0].0, HELD), []);
-    let out = keeper.solo.feed(Input::Arrived { peer: N3 });
-    let again = hinted(&keeper.work(out));
+    let mut fixture = Fixture::with_hints(Limits::default(), &["1", "2"]);
+    let sent = fixture.link(true);
+    assert_eq!(fixture.answer(sent[0].0, STORED), []);
+    let out = fixture.solo.feed(Input::Arrived { peer: N3 });
+    let again = hinted(&fixture.work(out));
     assert_eq!(values(&again), [b"2"]);
-    assert_eq!(keeper.answer(again[0].0, HELD), []);
-    assert_eq!(keeper.owed(), 0);
+    assert_eq!(fixture.answer(again[0].0, STORED), []);
+    assert_eq!(fixture.pending(), 0);
 }
 
 #[test]
 fn a_slow_owner_gets_a_hint_after_the_linger_time() {
-    let mut keeper = Keeper::new(Limits::default());
-    let (first, _) = keeper.put("late");
-    let (second, _) = keeper.put("in time");
-    assert_eq!(keeper.after(Limits::default().hint_after_ms - 1), []);
-    keeper.solo.written(N3, second, HELD);
-    keeper.after(1);
-    assert_eq!((keeper.owed(), keeper.solo.is_still()), (1, true));
-    assert_eq!(keeper.solo.written(N3, first, HELD), [], "a late ack does not cancel the hint");
-    assert_eq!(values(&keeper.after(Limits::default().hint_retry_ms)), [b"late"]);
+    let mut fixture = Fixture::new(Limits::default());
+    let (first, _) = fixture.put("late");
+    let (second, _) = fixture.put("in time");
+    assert_eq!(fixture.after(Limits::default().hint_after_ms - 1), []);
+    fixture.solo.written(N3, second, STORED);
+    fixture.after(1);
+    assert_eq!((fixture.pending(), fixture.solo.is_quiet()), (1, true));
+    assert_eq!(fixture.solo.written(N3, first, STORED), [], "a late ack does not cancel the hint");
+    assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"late"]);
 }
 
 #[test]
 fn beyond_the_linger_limit_a_write_is_hinted_at_once() {
-    let mut keeper = Keeper::new(Limits { lingering_max: 1, ..Limits::default() });
-    keeper.put("lingers");
-    assert_eq!(keeper.owed(), 0);
-    keeper.put("does not");
-    assert_eq!(keeper.owed(), 1);
+    let mut fixture = Fixture::new(Limits { lingering_max: 1, ..Limits::default() });
+    fixture.put("lingers");
+    assert_eq!(fixture.pending(), 0);
+    fixture.put("does not");
+    assert_eq!(fixture.pending(), 1);
 }
 
 #[test]
 fn a_temporary_refusal_leaves_a_hint_and_a_permanent_one_does_not() {
-    for (refused, owed) in [(Refused::Busy, 1), (Refused::DiskFull, 1), (Refused::Store, 1), (Refused::NotOwner, 0)] {
-        let mut keeper = Keeper::new(Limits::default());
-        let (tag, _) = keeper.put("v");
-        keeper.answer(tag, WriteOutcome::Refused(refused));
-        assert_eq!((keeper.owed(), keeper.solo.is_still()), (owed, true), "{refused}");
+    for (refused, pending) in [(Refused::Busy, 1), (Refused::DiskFull, 1), (Refused::Store, 1), (Refused::NotOwner, 0)]
+    {
+        let mut fixture = Fixture::new(Limits::default());
+        let (tag, _) = fixture.put("v");
+        fixture.answer(tag, WriteOutcome::Refused(refused));
+        assert_eq!((fixture.pending(), fixture.solo.is_quiet()), (pending, true), "{refused}");
     }
 }
 
 #[test]
 fn a_write_that_an_owner_finds_stale_after_the_reply_is_resent_as_a_repair() {
-    for refusal in [WriteOutcome::StaleStamp { latest: stamp(9) }, WriteOutcome::StaleEpoch { current: Epoch(9) }] {
-        let mut keeper = Keeper::new(Limits::default());
-        let (tag, _) = keeper.put("v");
-        let out = keeper.solo.written(N3, tag, refusal);
+    for refusal in
+        [WriteOutcome::StaleTimestamp { latest: timestamp(9) }, WriteOutcome::StaleEpoch { current: Epoch(9) }]
+    {
+        let mut fixture = Fixture::new(Limits::default());
+        let (tag, _) = fixture.put("v");
+        let out = fixture.solo.written(N3, tag, refusal);
         let [(N3, Message::Write { fresh: false, tag: again, .. })] = sends(&out)[..] else { panic!("{out:?}") };
-        keeper.answer(again, HELD);
-        assert_eq!((keeper.owed(), keeper.solo.is_still()), (0, true));
+        fixture.answer(again, STORED);
+        assert_eq!((fixture.pending(), fixture.solo.is_quiet()), (0, true));
     }
 }
 
 #[test]
 fn a_timed_out_write_is_hinted_and_a_failed_one_without_acks_is_not() {
-    let mut keeper = Keeper::new(Limits::default());
-    let out = keeper.solo.ask(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
-    keeper.solo.held_here(&out);
-    keeper.solo.written(N2, tag(&out), HELD);
-    keeper.after(100);
-    assert_eq!(keeper.owed(), 1);
-    let mut keeper = Keeper::new(Limits::default());
-    let out = keeper.solo.ask(put("v"));
-    keeper.solo.written(N2, tag(&out), BUSY);
-    let out = keeper.solo.written(N3, tag(&out), BUSY);
+    let mut fixture = Fixture::new(Limits::default());
+    let out = fixture.solo.submit(Request { quorum: Some(3), deadline_ms: Some(100), ..put("v") });
+    fixture.solo.store_local(&out);
+    fixture.solo.written(N2, tag(&out), STORED);
+    fixture.after(100);
+    assert_eq!(fixture.pending(), 1);
+    let mut fixture = Fixture::new(Limits::default());
+    let out = fixture.solo.submit(put("v"));
+    fixture.solo.written(N2, tag(&out), BUSY);
+    let out = fixture.solo.written(N3, tag(&out), BUSY);
     assert!(matches!(out[..], [Effect::Reply { .. }]), "{out:?}");
 }
 
 #[test]
 fn hints_are_bounded_in_bytes_and_dropped_ones_need_anti_entropy() {
-    let all = Keeper::owing(Limits::default(), &["1"]).solo.node.hints().next().unwrap().1.bytes;
+    let all = Fixture::with_hints(Limits::default(), &["1"]).solo.node.hints().next().unwrap().1.bytes;
     for limits in [
         Limits { hint_bytes_per_owner_max: 2 * all, ..Limits::default() },
         Limits { hint_bytes_max: 2 * all, ..Limits::default() },
     ] {
-        let mut keeper = Keeper::owing(limits, &["1", "2", "3", "4"]);
-        assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.dropped(HintDropped::NoRoom)), (2, 2, 2));
-        let needs_sync = keeper.solo.node.take_needs_sync();
+        let mut fixture = Fixture::with_hints(limits, &["1", "2", "3", "4"]);
+        assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.dropped(HintDropped::NoSpace)), (2, 2, 2));
+        let needs_sync = fixture.solo.node.take_needs_sync();
         let place = (N3, key("k").place(PARTITION_BITS).partition, Epoch(1));
         assert_eq!((needs_sync.places.into_iter().collect::<Vec<_>>(), needs_sync.everything), (vec![place], false));
-        assert!(keeper.solo.node.take_needs_sync().places.is_empty(), "reported once");
+        assert!(fixture.solo.node.take_needs_sync().places.is_empty(), "reported once");
     }
     let limits = Limits { hint_bytes_max: 0, needs_sync_max: 0, ..Limits::default() };
-    assert!(Keeper::owing(limits, &["1"]).solo.node.take_needs_sync().everything);
+    assert!(Fixture::with_hints(limits, &["1"]).solo.node.take_needs_sync().everything);
 }
 
 #[test]
 fn only_one_window_is_in_flight_and_a_busy_owner_gets_a_pause() {
     let limits = Limits { hint_window_max: 2, ..Limits::default() };
-    let mut keeper = Keeper::owing(limits, &["1", "2", "3"]);
-    let sent = keeper.link(true);
+    let mut fixture = Fixture::with_hints(limits, &["1", "2", "3"]);
+    let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"1", b"2"]);
-    assert_eq!(keeper.answer(sent[0].0, BUSY), []);
-    assert_eq!(keeper.answer(sent[1].0, HELD), [], "the owner is busy");
+    assert_eq!(fixture.answer(sent[0].0, BUSY), []);
+    assert_eq!(fixture.answer(sent[1].0, STORED), [], "the owner is busy");
     let soon = Limits::default().hint_retry_ms / 8;
-    assert_eq!(keeper.after(soon - 1), []);
-    let sent = keeper.after(1);
+    assert_eq!(fixture.after(soon - 1), []);
+    let sent = fixture.after(1);
     assert_eq!(values(&sent), [b"1", b"3"], "a short pause, then a new pass without the delivered hint");
-    keeper.answer(sent[0].0, HELD);
-    keeper.answer(sent[1].0, HELD);
-    assert_eq!(keeper.owed(), 0);
+    fixture.answer(sent[0].0, STORED);
+    fixture.answer(sent[1].0, STORED);
+    assert_eq!(fixture.pending(), 0);
 }
 
 #[test]
 fn a_refused_hint_does_not_block_the_others() {
     let limits = Limits { hint_window_max: 1, ..Limits::default() };
-    let mut keeper = Keeper::owing(limits, &["1", "2"]);
+    let mut fixture = Fixture::with_hints(limits, &["1", "2"]);
     let damaged = || WriteOutcome::Refused(Refused::DamagedRecord);
-    let sent = keeper.link(true);
-    assert_eq!((values(&sent), keeper.answer(sent[0].0, damaged())), (vec![&b"1"[..]], vec![]));
-    let sent = keeper.after(Limits::default().hint_retry_ms);
+    let sent = fixture.link(true);
+    assert_eq!((values(&sent), fixture.answer(sent[0].0, damaged())), (vec![&b"1"[..]], vec![]));
+    let sent = fixture.after(Limits::default().hint_retry_ms);
     assert_eq!(values(&sent), [b"2"]);
-    let sent = keeper.answer(sent[0].0, HELD);
+    let sent = fixture.answer(sent[0].0, STORED);
     assert_eq!(values(&sent), [b"1"], "another pass");
-    assert_eq!((keeper.answer(sent[0].0, damaged()), keeper.owed()), (vec![], 1));
+    assert_eq!((fixture.answer(sent[0].0, damaged()), fixture.pending()), (vec![], 1));
 }
 
 #[test]
 fn an_unanswered_window_is_sent_again() {
-    let mut keeper = Keeper::owing(Limits::default(), &["1"]);
-    let lost = keeper.link(true);
+    let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
+    let lost = fixture.link(true);
     // The timeout is longer than the retry pause, because large values take time.
-    assert_eq!(keeper.after(Limits::default().hint_retry_ms), []);
-    assert_eq!(keeper.after(Limits::default().sync_answer_ms), [], "a pause follows");
-    assert_eq!(values(&keeper.after(Limits::default().hint_retry_ms)), [b"1"]);
-    assert_eq!(keeper.link(false), []);
-    let sent = keeper.link(true);
+    assert_eq!(fixture.after(Limits::default().hint_retry_ms), []);
+    assert_eq!(fixture.after(Limits::default().sync_answer_ms), [], "a pause follows");
+    assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"1"]);
+    assert_eq!(fixture.link(false), []);
+    let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"1"], "a new link starts a new pass");
-    keeper.answer(lost[0].0, HELD);
-    assert_eq!(keeper.owed(), 1, "an answer with an old tag is ignored");
-    keeper.answer(sent[0].0, HELD);
-    assert_eq!(keeper.owed(), 0);
+    fixture.answer(lost[0].0, STORED);
+    assert_eq!(fixture.pending(), 1, "an answer with an old tag is ignored");
+    fixture.answer(sent[0].0, STORED);
+    assert_eq!(fixture.pending(), 0);
 }
 
 #[test]
 fn pending_hints_survive_a_restart() {
-    let before = Keeper::owing(Limits::default(), &["1", "2"]);
-    let mut keeper = Keeper { solo: Solo::new(1, Limits::default()), disk: before.disk };
-    let out = keeper.solo.learn(&formed(3, (3, 2, 2)));
-    keeper.work(out);
-    assert_eq!(keeper.owed(), 2);
-    let sent = keeper.link(true);
+    let before = Fixture::with_hints(Limits::default(), &["1", "2"]);
+    let mut fixture = Fixture { solo: Solo::new(1, Limits::default()), disk: before.disk };
+    let out = fixture.solo.set_state(&formed(3, (3, 2, 2)));
+    fixture.work(out);
+    assert_eq!(fixture.pending(), 2);
+    let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"1", b"2"]);
-    sent.iter().for_each(|(tag, _)| drop(keeper.answer(*tag, HELD)));
-    assert!(keeper.solo.node.owes_nothing() && keeper.disk.hints().is_empty());
+    sent.iter().for_each(|(tag, _)| drop(fixture.answer(*tag, STORED)));
+    assert!(fixture.solo.node.has_no_hints() && fixture.disk.hints().is_empty());
 }
 
 #[test]
 fn hints_of_a_removed_member_are_removed_and_no_more_are_kept() {
-    let mut keeper = Keeper::owing(Limits::default(), &["1", "2"]);
+    let mut fixture = Fixture::with_hints(Limits::default(), &["1", "2"]);
     let mut state = formed(3, (3, 2, 2));
     state.members.remove(&N3);
-    let out = keeper.solo.learn(&state);
-    keeper.work(out);
-    assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.dropped(HintDropped::Removed)), (0, 0, 2));
+    let out = fixture.solo.set_state(&state);
+    fixture.work(out);
+    assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.dropped(HintDropped::Removed)), (0, 0, 2));
     // A write that still counts node 3 as an owner.
-    keeper.put("3");
-    assert_eq!((keeper.owed(), keeper.disk.hints().len()), (0, 0));
+    fixture.put("3");
+    assert_eq!((fixture.pending(), fixture.disk.hints().len()), (0, 0));
 }
 
 #[test]
 fn a_damaged_hint_is_dropped_and_the_others_arrive() {
-    let mut keeper = Keeper::owing(Limits::default(), &["1", "2"]);
-    let (id, value) = keeper.disk.hints().remove(0);
+    let mut fixture = Fixture::with_hints(Limits::default(), &["1", "2"]);
+    let (id, value) = fixture.disk.hints().remove(0);
     let change = Change::Put { table: Table::Hints, key: id.engine_key(), value: value.slice(1..) };
-    keeper.disk.apply(vec![change], Durability::Os).unwrap();
-    let sent = keeper.link(true);
+    fixture.disk.apply(vec![change], Durability::Os).unwrap();
+    let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"2"]);
-    keeper.answer(sent[0].0, HELD);
-    assert_eq!((keeper.owed(), keeper.disk.hints().len(), keeper.dropped(HintDropped::Damaged)), (0, 0, 1));
-    assert_eq!(keeper.solo.node.take_needs_sync().places.len(), 1);
+    fixture.answer(sent[0].0, STORED);
+    assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.dropped(HintDropped::Damaged)), (0, 0, 1));
+    assert_eq!(fixture.solo.node.take_needs_sync().places.len(), 1);
 }
 
 #[test]
 fn a_hint_that_the_local_store_refuses_is_dropped() {
-    let mut keeper = Keeper::new(Limits::default());
-    keeper.solo.link(N3, false);
-    keeper.disk.fail(Some(StoreError::Full("no space".into())));
-    keeper.put("v");
-    assert_eq!((keeper.owed(), keeper.dropped(HintDropped::Store)), (0, 1));
-    assert_eq!(keeper.solo.node.take_needs_sync().places.len(), 1);
+    let mut fixture = Fixture::new(Limits::default());
+    fixture.solo.link(N3, false);
+    fixture.disk.fail(Some(StoreError::Full("no space".into())));
+    fixture.put("v");
+    assert_eq!((fixture.pending(), fixture.dropped(HintDropped::Store)), (0, 1));
+    assert_eq!(fixture.solo.node.take_needs_sync().places.len(), 1);
 }
 
 #[test]
 fn a_hint_that_the_owner_refuses_permanently_is_dropped() {
     for refused in [Refused::NotOwner, Refused::Damaged] {
-        let mut keeper = Keeper::owing(Limits::default(), &["1"]);
-        let sent = keeper.link(true);
-        keeper.answer(sent[0].0, WriteOutcome::Refused(refused));
-        assert_eq!((keeper.owed(), keeper.dropped(HintDropped::Refused)), (0, 1));
-        assert!(keeper.disk.hints().is_empty());
+        let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
+        let sent = fixture.link(true);
+        fixture.answer(sent[0].0, WriteOutcome::Refused(refused));
+        assert_eq!((fixture.pending(), fixture.dropped(HintDropped::Refused)), (0, 1));
+        assert!(fixture.disk.hints().is_empty());
     }
 }
 
 #[test]
 fn stored_hints_are_counted_once_at_startup() {
     let mut solo = Solo::new(1, Limits::default());
-    let out = solo.learn(&formed(3, (3, 2, 2)));
+    let out = solo.set_state(&formed(3, (3, 2, 2)));
     assert!(matches!(&out[..], [Effect::Disk(Job::Hint(job)), ..] if job.work == HintWork::Count), "{out:?}");
-    assert_eq!(solo.learn(&formed(3, (3, 2, 2))), []);
+    assert_eq!(solo.set_state(&formed(3, (3, 2, 2))), []);
 }
 
 #[test]
 fn the_window_shrinks_to_what_a_busy_owner_accepts_and_pauses_are_short() {
     let values: Vec<String> = (0..60).map(|i| i.to_string()).collect();
     let values: Vec<&str> = values.iter().map(String::as_str).collect();
-    let mut keeper = Keeper::owing(Limits::default(), &values);
-    let (mut out, mut sizes, mut waited_ms) = (keeper.link(true), Vec::new(), 0);
-    while keeper.owed() > 0 && waited_ms < 60_000 {
+    let mut fixture = Fixture::with_hints(Limits::default(), &values);
+    let (mut out, mut sizes, mut waited_ms) = (fixture.link(true), Vec::new(), 0);
+    while fixture.pending() > 0 && waited_ms < 60_000 {
         sizes.push(out.len());
         for (i, (tag, _)) in std::mem::take(&mut out).into_iter().enumerate() {
-            out.extend(keeper.answer(tag, if i < 4 { HELD } else { BUSY }));
+            out.extend(fixture.answer(tag, if i < 4 { STORED } else { BUSY }));
         }
         if out.is_empty() {
-            out = keeper.after(125);
+            out = fixture.after(125);
             waited_ms += 125;
         }
     }

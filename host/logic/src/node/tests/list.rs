@@ -3,7 +3,7 @@
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
-use crate::node::test_cluster::Town;
+use crate::node::test_cluster::TestCluster;
 use crate::port::{BACK_ROWS, ResolverHash, Role};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
@@ -13,9 +13,10 @@ use crate::protocol::message::WriteOutcome;
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::page::{Listed, Listing, Show, Span};
 use crate::protocol::request::Request;
-use crate::replica::absorb;
+use crate::replica::merge_writes;
 use crate::testing::{
-    CARTS, LWW, PARTITION_BITS, Rules, TALLIES, TALLY_CODE, UNION_CODE, UNIONS, WORDS, WORDS_CODE, job, key, version,
+    CARTS, FakeResolver, LWW, PARTITION_BITS, TALLIES, TALLY_PLUGIN, UNION_PLUGIN, UNIONS, WORDS, WORDS_PLUGIN, job,
+    key, version,
 };
 use std::collections::BTreeMap;
 
@@ -29,34 +30,36 @@ pub(super) fn all(keyspace: KeyspaceId) -> Listing {
 }
 
 /// Writes a version directly to the disks of `nodes` only.
-pub(super) fn write(town: &Town, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
+pub(super) fn write(cluster: &TestCluster, nodes: &[u64], key: &Key, (at, value): (u64, Option<&str>)) {
     let plain = job(key, version(nodes[0], at, Hlc(at), value));
     let mut policy = plain.policy;
     (policy.resolver, policy.causal, policy.role) = match key.keyspace {
-        CARTS => (ResolverHash::NOBODY, true, Role::Resolver),
-        TALLIES => (TALLY_CODE, true, Role::DataType),
-        UNIONS => (UNION_CODE, true, Role::Merger),
-        WORDS => (WORDS_CODE, false, Role::Settler),
+        CARTS => (ResolverHash::NONE, true, Role::Resolver),
+        TALLIES => (TALLY_PLUGIN, true, Role::DataType),
+        UNIONS => (UNION_PLUGIN, true, Role::ReadMerger),
+        WORDS => (WORDS_PLUGIN, false, Role::WriteMerger),
         _ => (policy.resolver, false, Role::Resolver),
     };
     for node in nodes {
         let jobs = [WriteJob { fresh: false, policy, ..plain.clone() }];
-        assert_eq!(absorb(town.disk(*node).ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
+        assert_eq!(merge_writes(cluster.disk(*node).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     }
 }
 
-fn ask(town: &mut Town, node: u64, listing: Listing) -> Reply {
+fn read_page(cluster: &mut TestCluster, node: u64, listing: Listing) -> Reply {
     let request = Request::new(Operation::List(listing));
-    town.feed(NodeId(node), Input::Client { ticket: Ticket(1), request });
-    town.deliver();
-    town.replies.pop().expect("a reply").1
+    cluster.feed(NodeId(node), Input::Client { ticket: Ticket(1), request });
+    cluster.deliver();
+    cluster.replies.pop().expect("a reply").1
 }
 
 /// Reads all pages of a listing. Returns the keys, the sum of the counts, and the number of pages.
-fn walk(town: &mut Town, node: u64, mut listing: Listing) -> (Vec<Listed>, u64, usize) {
+fn walk(cluster: &mut TestCluster, node: u64, mut listing: Listing) -> (Vec<Listed>, u64, usize) {
     let (mut all, mut counted, mut pages) = (Vec::new(), 0, 0);
     loop {
-        let Ok(Answer::Listed { found, count, rest, .. }) = ask(town, node, listing.clone()) else { panic!("no page") };
+        let Ok(Answer::Listed { found, count, rest, .. }) = read_page(cluster, node, listing.clone()) else {
+            panic!("no page")
+        };
         assert!(found.len() <= listing.limit as usize);
         all.extend(found);
         (counted, pages) = (counted + count, pages + 1);
@@ -71,14 +74,14 @@ fn names(found: &[Listed]) -> Vec<String> {
 
 /// Writes 60 notes, each to two of the three owners, and deletes every third on two owners. Returns the remaining
 /// notes.
-fn notes(town: &Town) -> Vec<String> {
+fn notes(cluster: &TestCluster) -> Vec<String> {
     let pairs = [[1, 2], [2, 3], [3, 1]];
     let mut left = Vec::new();
     for i in 0..60u64 {
         let (name, pair) = (format!("{i:03}"), pairs[(i * 7 % 11 % 3) as usize]);
-        write(town, &pair, &note(LWW, &name), (i + 1, Some("text")));
+        write(cluster, &pair, &note(LWW, &name), (i + 1, Some("text")));
         if i % 3 == 0 {
-            write(town, &pairs[(i % 2) as usize], &note(LWW, &name), (i + 100, None));
+            write(cluster, &pairs[(i % 2) as usize], &note(LWW, &name), (i + 100, None));
         } else {
             left.push(name);
         }
@@ -89,14 +92,14 @@ fn notes(town: &Town) -> Vec<String> {
 #[test]
 fn pages_return_every_key_once_and_in_order_despite_stale_owners() {
     for (limit, reverse, node) in [(1_000, false, 1), (7, false, 2), (7, true, 3), (1, true, 1)] {
-        let mut town = Town::new(&Limits::default());
-        let mut left = notes(&town);
+        let mut cluster = TestCluster::new(&Limits::default());
+        let mut left = notes(&cluster);
         if reverse {
             left.reverse();
         }
         let plain = all(LWW);
         let listing = Listing { limit, span: Span { reverse, ..plain.span.clone() }, ..plain };
-        let (found, count, pages) = walk(&mut town, node, listing);
+        let (found, count, pages) = walk(&mut cluster, node, listing);
         assert_eq!((names(&found), count), (left.clone(), left.len() as u64), "limit {limit}, reverse {reverse}");
         assert!(pages >= left.len() / limit as usize && found.iter().all(|found| found.value_bytes == 4));
     }
@@ -104,13 +107,13 @@ fn pages_return_every_key_once_and_in_order_despite_stale_owners() {
 
 #[test]
 fn reading_a_page_repairs_stale_owners() {
-    let mut town = Town::new(&Limits::default());
-    let left = notes(&town);
-    ask(&mut town, 1, all(LWW)).expect("a page");
-    ask(&mut town, 2, all(LWW)).expect("a page");
-    ask(&mut town, 3, all(LWW)).expect("a page");
+    let mut cluster = TestCluster::new(&Limits::default());
+    let left = notes(&cluster);
+    read_page(&mut cluster, 1, all(LWW)).expect("a page");
+    read_page(&mut cluster, 2, all(LWW)).expect("a page");
+    read_page(&mut cluster, 3, all(LWW)).expect("a page");
     for name in left {
-        let held = [1, 2, 3].map(|node| town.disk(node).record(&note(LWW, &name)));
+        let held = [1, 2, 3].map(|node| cluster.disk(node).record(&note(LWW, &name)));
         assert!(held.iter().all(|record| !record.is_empty() && *record == held[0]), "{name}: {held:?}");
     }
 }
@@ -118,55 +121,55 @@ fn reading_a_page_repairs_stale_owners() {
 #[test]
 fn an_owner_that_stops_early_shortens_the_page_and_nothing_is_lost() {
     let limits = Limits { page_records_max: 3, page_bytes_max: 400, ..Limits::default() };
-    let mut town = Town::new(&limits);
+    let mut cluster = TestCluster::new(&limits);
     // Node 1 has only the last key. The other nodes have more keys before it than fit into one page.
     for i in 0..20u64 {
         let owners: &[u64] = if i == 19 { &[1, 2, 3] } else { &[2, 3] };
-        write(&town, owners, &note(LWW, &format!("{i:02}")), (i + 1, Some("text")));
+        write(&cluster, owners, &note(LWW, &format!("{i:02}")), (i + 1, Some("text")));
     }
-    let (found, _, _) = walk(&mut town, 1, all(LWW));
+    let (found, _, _) = walk(&mut cluster, 1, all(LWW));
     assert_eq!(names(&found), (0..20).map(|i| format!("{i:02}")).collect::<Vec<_>>());
 }
 
 /// The test disks read backwards in chunks, like engines that can only iterate forwards.
 #[test]
 fn a_reverse_range_is_in_order_across_chunks() {
-    let mut town = Town::new(&Limits::default());
+    let mut cluster = TestCluster::new(&Limits::default());
     let count = BACK_ROWS as u64 + 100;
-    (0..count).for_each(|i| write(&town, &[1, 2], &note(LWW, &format!("{i:05}")), (i + 1, Some("text"))));
+    (0..count).for_each(|i| write(&cluster, &[1, 2], &note(LWW, &format!("{i:05}")), (i + 1, Some("text"))));
     let plain = all(LWW);
     let listing = Listing { limit: 400, span: Span { reverse: true, ..plain.span.clone() }, ..plain };
-    let (found, _, _) = walk(&mut town, 1, listing);
+    let (found, _, _) = walk(&mut cluster, 1, listing);
     assert_eq!(names(&found), (0..count).rev().map(|i| format!("{i:05}")).collect::<Vec<_>>());
 }
 
 #[test]
 fn keys_and_counts_come_without_values() {
-    let mut town = Town::new(&Limits::default());
-    let left = notes(&town);
-    let (found, _, _) = walk(&mut town, 1, Listing { show: Show::Keys, ..all(LWW) });
+    let mut cluster = TestCluster::new(&Limits::default());
+    let left = notes(&cluster);
+    let (found, _, _) = walk(&mut cluster, 1, Listing { show: Show::Keys, ..all(LWW) });
     assert_eq!(names(&found), left);
     assert!(found.iter().all(|found| found.value_bytes == 4 && found.versions[0].value.as_deref() == Some(b"")));
-    let (found, count, _) = walk(&mut town, 1, Listing { show: Show::Count, limit: 1, ..all(LWW) });
+    let (found, count, _) = walk(&mut cluster, 1, Listing { show: Show::Count, limit: 1, ..all(LWW) });
     assert_eq!((found, count), (Vec::new(), left.len() as u64));
 }
 
 #[test]
 fn a_scan_shows_each_partition_key_once_and_skips_other_keyspaces() {
-    let mut town = Town::new(&Limits::default());
+    let mut cluster = TestCluster::new(&Limits::default());
     let mut expected = BTreeMap::new();
     for i in 0..200u64 {
         let name = format!("key {}", i % 40);
         let key = Key { sort_key: format!("{}", i / 40).into(), ..key(&name) };
-        write(&town, &[1, 2], &key, (i + 1, Some("text")));
-        write(&town, &[1, 2, 3], &Key { keyspace: CARTS, ..key.clone() }, (i + 1, Some("text")));
+        write(&cluster, &[1, 2], &key, (i + 1, Some("text")));
+        write(&cluster, &[1, 2, 3], &Key { keyspace: CARTS, ..key.clone() }, (i + 1, Some("text")));
         *expected.entry(name).or_insert(0) += 1;
     }
     for (show, limit) in [(Show::PartitionKeys, 3), (Show::Values, 3), (Show::Values, 1_000)] {
         let mut seen = BTreeMap::new();
         for partition in 0..1 << PARTITION_BITS {
             let span = Span::of_partition(LWW, crate::model::id::PartitionId(partition));
-            let (found, _, _) = walk(&mut town, 3, Listing { span, show, limit, scans: true });
+            let (found, _, _) = walk(&mut cluster, 3, Listing { span, show, limit, scans: true });
             for found in found {
                 *seen.entry(String::from_utf8_lossy(&found.key.partition_key).into_owned()).or_insert(0) += 1;
             }
@@ -178,16 +181,16 @@ fn a_scan_shows_each_partition_key_once_and_skips_other_keyspaces() {
 
 #[test]
 fn a_page_shows_siblings_like_a_get_or_a_view() {
-    let mut town = Town::new(&Limits::default());
+    let mut cluster = TestCluster::new(&Limits::default());
     for keyspace in [CARTS, TALLIES, UNIONS, WORDS] {
-        write(&town, &[1], &note(keyspace, "a"), (1, Some("milk")));
-        write(&town, &[2], &note(keyspace, "a"), (2, Some("eggs")));
-        write(&town, &[3], &note(keyspace, "a"), (3, Some("eggs")));
-        write(&town, &[1, 2, 3], &note(keyspace, "b"), (9, None));
+        write(&cluster, &[1], &note(keyspace, "a"), (1, Some("milk")));
+        write(&cluster, &[2], &note(keyspace, "a"), (2, Some("eggs")));
+        write(&cluster, &[3], &note(keyspace, "a"), (3, Some("eggs")));
+        write(&cluster, &[1, 2, 3], &note(keyspace, "b"), (9, None));
     }
     let mut shown = |keyspace| {
         let request = all(keyspace);
-        let (found, _, _) = walk(&mut town, 1, request);
+        let (found, _, _) = walk(&mut cluster, 1, request);
         assert_eq!(names(&found), ["a"], "{keyspace}");
         let values = found[0].versions.iter().map(|v| String::from_utf8_lossy(v.value.as_ref().unwrap()).into_owned());
         (values.collect::<Vec<_>>(), found[0].context.is_some())
@@ -202,13 +205,15 @@ fn a_page_shows_siblings_like_a_get_or_a_view() {
 
 #[test]
 fn a_range_that_needs_owners_of_an_old_release_fails_and_names_them() {
-    let mut town = Town::new(&Limits::default());
-    let left = notes(&town);
-    town.feed(NodeId(1), Input::Supports { peer: NodeId(3), level: 0 });
-    assert_eq!(names(&walk(&mut town, 1, all(LWW)).0), left, "two of three are enough");
-    town.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: 0 });
+    let mut cluster = TestCluster::new(&Limits::default());
+    let left = notes(&cluster);
+    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(3), level: 0 });
+    assert_eq!(names(&walk(&mut cluster, 1, all(LWW)).0), left, "two of three are enough");
+    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: 0 });
     let nodes = vec![NodeId(2), NodeId(3)];
-    let Err(OpError::NotUpgraded { nodes: mut named }) = ask(&mut town, 1, all(LWW)) else { panic!("no refusal") };
+    let Err(OpError::NotUpgraded { nodes: mut named }) = read_page(&mut cluster, 1, all(LWW)) else {
+        panic!("no refusal")
+    };
     named.sort_unstable();
     assert_eq!(named, nodes);
     let text = OpError::NotUpgraded { nodes }.to_string();
@@ -217,9 +222,9 @@ fn a_range_that_needs_owners_of_an_old_release_fails_and_names_them() {
 
 #[test]
 fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
-    let mut town = Town::new(&Limits::default());
+    let mut cluster = TestCluster::new(&Limits::default());
     let item = Item { key: note(WORDS, "a"), value: Some("a".into()), context: None, expires_ms: Some(u64::MAX) };
     let request = Request::new(Operation::Batch { items: vec![item] });
-    town.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
-    assert!(matches!(town.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));
+    cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+    assert!(matches!(cluster.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));
 }

@@ -11,7 +11,7 @@ use crate::port::{Merged, ResolveError};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
-use crate::protocol::job::{AskJob, Job, Outcome, Question, Told};
+use crate::protocol::job::{Job, Outcome, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::{Message, ReadOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -50,20 +50,20 @@ fn record(versions: impl IntoIterator<Item = Version>) -> Record {
 
 /// Runs a read that finds `ours` in the local store and `theirs` on another owner.
 fn read(solo: &mut Solo, request: Request, ours: &Record, theirs: &Record) -> Vec<Effect> {
-    let out = solo.ask(request);
+    let out = solo.submit(request);
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(ours.clone()))));
     let (to, message) = sends(&out).remove(0);
     let Message::Read { tag, .. } = message else { panic!("{message:?}") };
     solo.found(to, tag, ReadOutcome::Record(theirs.clone()))
 }
 
-fn asked(effects: &[Effect]) -> AskJob {
-    let ask = |effect: &Effect| if let Effect::Disk(Job::Ask(job)) = effect { Some(job.clone()) } else { None };
+fn plugin_job(effects: &[Effect]) -> PluginJob {
+    let ask = |effect: &Effect| if let Effect::Disk(Job::Plugin(job)) = effect { Some(job.clone()) } else { None };
     effects.iter().find_map(ask).unwrap_or_else(|| panic!("{effects:?}"))
 }
 
-fn told(solo: &mut Solo, job: &AskJob, merged: Result<Merged, ResolveError>) -> (Vec<Version>, Context) {
-    found(&solo.feed(done(job.job, Outcome::Told(Told::Merge(merged)))))
+fn finish_merge(solo: &mut Solo, job: &PluginJob, merged: Result<Merged, ResolveError>) -> (Vec<Version>, Context) {
+    found(&solo.feed(done(job.job, Outcome::Called(PluginOutput::Merge(merged)))))
 }
 
 fn found(effects: &[Effect]) -> (Vec<Version>, Context) {
@@ -77,11 +77,11 @@ fn a_reader_gets_one_merged_value_and_the_context_of_all_siblings() {
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs(), deleted()]));
     let out = read(&mut solo, get(), &ours, &theirs);
     assert_eq!(reply(&out), None, "the resolver is called first");
-    let job = asked(&out);
-    let Question::Merge(siblings) = &job.question else { panic!("{job:?}") };
+    let job = plugin_job(&out);
+    let PluginInput::Merge(siblings) = &job.input else { panic!("{job:?}") };
     assert_eq!((&siblings.key[..], &siblings.values[..]), (&b"ks"[..], &["milk".into(), "eggs".into(), "".into()][..]));
     assert_eq!((siblings.versions.len(), &siblings.versions.marks[..]), (1, &[0, 0, 1][..]), "with the delete");
-    let (versions, context) = told(&mut solo, &job, Ok(Merged::Value("milk, eggs".into())));
+    let (versions, context) = finish_merge(&mut solo, &job, Ok(Merged::Value("milk, eggs".into())));
     let [merged] = &versions[..] else { panic!("{versions:?}") };
     assert_eq!(merged.value, Some("milk, eggs".into()));
     assert!(merged.is_intact() && (merged.written, merged.expires_ms) == (Hlc(9), 1 << 50));
@@ -95,7 +95,7 @@ fn a_resolver_may_keep_a_subset_of_the_siblings() {
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs()]));
     for (kept, shown) in [(vec![1], vec![eggs()]), (vec![0, 1], vec![milk(), eggs()]), (vec![2], vec![])] {
         let out = read(&mut solo, get(), &ours, &theirs);
-        let (versions, context) = told(&mut solo, &asked(&out), Ok(Merged::Kept(kept)));
+        let (versions, context) = finish_merge(&mut solo, &plugin_job(&out), Ok(Merged::Kept(kept)));
         assert_eq!(versions, shown);
         assert_eq!(context.spans().len(), 3, "the context also covers the hidden siblings");
     }
@@ -114,7 +114,7 @@ fn the_resolver_is_not_called_if_there_is_nothing_to_merge() {
     assert_eq!(quick(&mut solo, &[milk()], &[expired]), [milk()]);
     let mut state = formed(3, (3, 2, 2));
     state.keyspaces.get_mut(&UNIONS).unwrap().quarantined = true;
-    solo.learn(&state);
+    solo.set_state(&state);
     assert_eq!(
         quick(&mut solo, &[milk(), deleted()], &[eggs()]),
         [milk(), eggs()],
@@ -128,21 +128,21 @@ fn a_reader_gets_all_siblings_if_the_resolver_fails() {
     let (ours, theirs) = (record([milk(), deleted()]), record([eggs()]));
     let failures = [
         Err(ResolveError::Failed("trap".into())),
-        Err(ResolveError::Nonsense("too large".into())),
+        Err(ResolveError::InvalidAnswer("too large".into())),
         Ok(Merged::Kept(Vec::new())),
         Ok(Merged::Kept(vec![3])),
     ];
     for failure in failures {
         let out = read(&mut solo, get(), &ours, &theirs);
-        let (versions, context) = told(&mut solo, &asked(&out), failure.clone());
+        let (versions, context) = finish_merge(&mut solo, &plugin_job(&out), failure.clone());
         let shown: Vec<Version> = versions.into_iter().filter(|version| !version.is_tombstone()).collect();
         assert_eq!(shown, [milk(), eggs()], "{failure:?}");
         assert_eq!(context.spans().len(), 3);
     }
     let out = read(&mut solo, Request { deadline_ms: Some(100), ..get() }, &ours, &theirs);
-    let late = asked(&out);
+    let late = plugin_job(&out);
     assert_eq!(found(&solo.after(200)).0, [milk(), eggs()], "the resolver times out");
-    assert_eq!(solo.feed(done(late.job, Outcome::Told(Told::Merge(Ok(Merged::Kept(vec![0])))))), []);
+    assert_eq!(solo.feed(done(late.job, Outcome::Called(PluginOutput::Merge(Ok(Merged::Kept(vec![0])))))), []);
 }
 
 #[test]
@@ -153,17 +153,17 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     let found = |versions| Some(Ok(Answer::Found { versions, context: None, latest: Hlc::ZERO }));
     let out = read(&mut solo, get(), &record([milk()]), &record([milk()]));
     assert_eq!(reply(&out), found(vec![milk()]), "the owners agree");
-    let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
-    let out = solo.feed(done(job.job, Outcome::Told(Told::Merge(Ok(Merged::Value("eggs milk".into()))))));
+    let job = plugin_job(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
+    let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::Merge(Ok(Merged::Value("eggs milk".into()))))));
     let Some(Ok(Answer::Found { versions, context: None, .. })) = reply(&out) else { panic!("{out:?}") };
     assert_eq!((versions.len(), &versions[0].value, versions[0].written), (1, &Some("eggs milk".into()), Hlc(9)));
-    let job = asked(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
-    let no_room = Err(ResolveError::NoRoom("no memory".into()));
-    let out = solo.feed(done(job.job, Outcome::Told(Told::Merge(no_room))));
+    let job = plugin_job(&read(&mut solo, get(), &record([milk()]), &record([eggs()])));
+    let no_space = Err(ResolveError::NoSpace("no memory".into()));
+    let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::Merge(no_space))));
     assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
     let put = Request::new(Operation::Put { key: words.clone(), value: "tea".into() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put });
-    assert!(matches!(&refused, Err(OpError::Invalid(said)) if said.contains("without a lifetime")), "{refused:?}");
+    assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("without a lifetime")), "{refused:?}");
 }
 
 /// Siblings would show a deleted value to a client that expects no siblings.
@@ -172,7 +172,7 @@ fn a_read_fails_if_a_write_time_resolver_times_out() {
     let mut solo = solo();
     let get = Request::new(Operation::Get { key: Key { keyspace: WORDS, ..key("k") } });
     let out = read(&mut solo, Request { deadline_ms: Some(100), ..get }, &record([milk()]), &record([deleted()]));
-    asked(&out);
+    plugin_job(&out);
     assert_eq!(reply(&solo.after(200)), Some(Err(OpError::Busy { operations: 1 })));
 }
 
@@ -182,9 +182,9 @@ fn with_a_full_disk_queue_a_read_skips_the_resolver_and_returns_siblings() {
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let (ours, theirs) = (record([milk()]), record([eggs()]));
     let first = read(&mut solo, get(), &ours, &theirs);
-    let job = asked(&first);
+    let job = plugin_job(&first);
     // The local read of the second get finds the queue full, so the two other owners answer.
-    let out = solo.ask(get());
+    let out = solo.submit(get());
     let mut last = Vec::new();
     for (to, message) in sends(&out) {
         let Message::Read { tag, .. } = message else { panic!("{message:?}") };
@@ -195,5 +195,5 @@ fn with_a_full_disk_queue_a_read_skips_the_resolver_and_returns_siblings() {
         }
     }
     assert_eq!(found(&last).0, [milk(), eggs()]);
-    assert_eq!(told(&mut solo, &job, Ok(Merged::Value("both".into()))).0.len(), 1);
+    assert_eq!(finish_merge(&mut solo, &job, Ok(Merged::Value("both".into()))).0.len(), 1);
 }

@@ -2,7 +2,7 @@
 
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
-use crate::node::test_cluster::Town;
+use crate::node::test_cluster::TestCluster;
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::message::Message;
@@ -16,9 +16,9 @@ const LATE: NodeId = NodeId(3);
 /// Messages in flight: sender, receiver and message.
 type Wire = VecDeque<(NodeId, NodeId, Message)>;
 
-impl Town {
+impl TestCluster {
     /// Submits a client request to a node, without delivering the resulting messages.
-    fn ask(&mut self, node: u64, ticket: u64, request: Request) {
+    fn submit(&mut self, node: u64, ticket: u64, request: Request) {
         self.now.wall_ms += 1;
         self.now.mono_us += 1_000;
         self.feed(NodeId(node), Input::Client { ticket: Ticket(ticket), request });
@@ -39,7 +39,7 @@ impl Town {
     }
 
     fn read(&mut self, node: u64, ticket: u64) -> Vec<u8> {
-        self.ask(node, ticket, Request { quorum: Some(2), ..Request::new(Operation::Get { key: key("k") }) });
+        self.submit(node, ticket, Request { quorum: Some(2), ..Request::new(Operation::Get { key: key("k") }) });
         self.deliver();
         match self.reply(ticket) {
             Some(Ok(Answer::Found { versions, .. })) => versions[0].value.clone().unwrap_or_default().to_vec(),
@@ -56,36 +56,36 @@ fn put(value: &'static str, deadline_ms: u64) -> Request {
 
 /// Nodes 1 and 2 store `A`, and a client reads it. Then `B` overwrites it on all three nodes. Returns the delayed write
 /// of `A` to node 3.
-fn overwritten(deadline_ms: u64) -> (Town, Wire) {
-    let mut town = Town::new(&Limits::default());
-    town.ask(1, 1, put("A", deadline_ms));
-    let late = town.deliver_but(LATE);
-    assert_eq!((late.len(), town.reply(1)), (1, None), "two of three do not make W = 3");
-    assert_eq!(town.read(2, 2), b"A");
-    town.ask(2, 3, put("B", 10_000));
-    town.deliver();
-    assert!(matches!(town.reply(3), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", town.reply(3));
-    (town, late)
+fn overwritten(deadline_ms: u64) -> (TestCluster, Wire) {
+    let mut cluster = TestCluster::new(&Limits::default());
+    cluster.submit(1, 1, put("A", deadline_ms));
+    let late = cluster.deliver_but(LATE);
+    assert_eq!((late.len(), cluster.reply(1)), (1, None), "two of three do not make W = 3");
+    assert_eq!(cluster.read(2, 2), b"A");
+    cluster.submit(2, 3, put("B", 10_000));
+    cluster.deliver();
+    assert!(matches!(cluster.reply(3), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", cluster.reply(3));
+    (cluster, late)
 }
 
 #[test]
 fn an_overwritten_value_does_not_return_when_it_reaches_the_last_replica() {
-    let (mut town, late) = overwritten(10_000);
-    town.wire.extend(late);
-    town.deliver();
-    assert!(matches!(town.reply(1), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", town.reply(1));
+    let (mut cluster, late) = overwritten(10_000);
+    cluster.wire.extend(late);
+    cluster.deliver();
+    assert!(matches!(cluster.reply(1), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", cluster.reply(1));
     for (node, ticket) in [(1, 4), (2, 5), (3, 6)] {
-        assert_eq!(town.read(node, ticket), b"B", "node {node}");
+        assert_eq!(cluster.read(node, ticket), b"B", "node {node}");
     }
 }
 
 #[test]
 fn an_overwritten_value_does_not_return_when_its_write_is_retried() {
-    let (mut town, _) = overwritten(200);
-    town.pass(300);
-    assert!(matches!(town.reply(1), Some(Err(_))), "{:?}", town.reply(1));
-    town.ask(1, 4, put("A", 10_000));
-    town.deliver();
-    assert!(matches!(town.reply(4), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", town.reply(4));
-    assert_eq!(town.read(3, 5), b"B");
+    let (mut cluster, _) = overwritten(200);
+    cluster.advance(300);
+    assert!(matches!(cluster.reply(1), Some(Err(_))), "{:?}", cluster.reply(1));
+    cluster.submit(1, 4, put("A", 10_000));
+    cluster.deliver();
+    assert!(matches!(cluster.reply(4), Some(Ok(Answer::Written { acks: 3, .. }))), "{:?}", cluster.reply(4));
+    assert_eq!(cluster.read(3, 5), b"B");
 }

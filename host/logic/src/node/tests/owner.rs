@@ -1,25 +1,25 @@
 //! Tests of the node as a replica.
 
-use super::solo::{Solo, sends, stamp, write_of};
-use crate::cluster::{State, TableDigest};
+use super::solo::{Solo, sends, timestamp, write_of};
+use crate::cluster::{RingDigest, State};
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::version::Version;
 use crate::protocol::event::{Effect, Input};
-use crate::protocol::job::{Checked, Job, JobId, Looked, Outcome, ReadJob, ScrubJob, ScrubOutcome, ScrubWork};
+use crate::protocol::job::{Checked, Job, JobId, Outcome, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
-use crate::testing::{PARTITION_BITS, done, formed, key, stranger, version};
+use crate::testing::{PARTITION_BITS, done, formed, key, non_owner, version};
 
 const N2: NodeId = NodeId(2);
 
 fn read_of(key: &Key, epoch: Epoch) -> Message {
-    let table = TableDigest::default();
-    Message::Read { tag: Tag(78), key: key.clone(), epoch, table, want: Want::Digest }
+    let ring_digest = RingDigest::default();
+    Message::Read { tag: Tag(78), key: key.clone(), epoch, ring_digest, want: Want::Digest }
 }
 
 fn fresh(written_ms: u64) -> Version {
-    version(2, 1, stamp(written_ms), Some("v"))
+    version(2, 1, timestamp(written_ms), Some("v"))
 }
 
 /// The only answer among the effects.
@@ -43,11 +43,11 @@ fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
 #[test]
 fn a_write_is_acknowledged_after_the_store_has_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
-    let out = solo.hear(N2, write_of(&key("k"), fresh(0), true));
+    let out = solo.receive(N2, write_of(&key("k"), fresh(0), true));
     let [Effect::Disk(Job::Write(job))] = &out[..] else { panic!("{out:?}") };
-    let out = solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
-    assert_eq!(outcome(&out), WriteOutcome::Held);
-    assert_eq!(solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held))), [], "a job completes only once");
+    let out = solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
+    assert_eq!(outcome(&out), WriteOutcome::Stored);
+    assert_eq!(solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored))), [], "a job completes only once");
     assert_eq!(solo.node.load().jobs, 0);
 }
 
@@ -56,12 +56,12 @@ fn an_early_message_waits_for_its_epoch() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let early = Version { epoch: Epoch(3), ..fresh(0) };
-    assert_eq!(solo.hear(N2, write_of(&key("k"), early, true)), []);
-    assert_eq!(solo.hear(N2, read_of(&key("k"), Epoch(2))), []);
+    assert_eq!(solo.receive(N2, write_of(&key("k"), early, true)), []);
+    assert_eq!(solo.receive(N2, read_of(&key("k"), Epoch(2))), []);
     state.epoch = Epoch(2);
-    assert!(matches!(solo.learn(&state)[..], [Effect::Disk(Job::Read(_))]));
+    assert!(matches!(solo.set_state(&state)[..], [Effect::Disk(Job::Read(_))]));
     state.epoch = Epoch(3);
-    assert!(matches!(solo.learn(&state)[..], [Effect::Disk(Job::Write(_))]));
+    assert!(matches!(solo.set_state(&state)[..], [Effect::Disk(Job::Write(_))]));
     assert!(solo.node.early.is_empty());
 }
 
@@ -70,9 +70,9 @@ fn early_messages_are_bounded() {
     let limits = Limits { early_messages_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     let early = || Version { epoch: Epoch(3), ..fresh(0) };
-    assert_eq!(solo.hear(N2, write_of(&key("k"), early(), true)), []);
-    assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), early(), true))), refused(Refused::Busy));
-    let out = solo.hear(N2, read_of(&key("k"), Epoch(3)));
+    assert_eq!(solo.receive(N2, write_of(&key("k"), early(), true)), []);
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), early(), true))), refused(Refused::Busy));
+    let out = solo.receive(N2, read_of(&key("k"), Epoch(3)));
     let busy = ReadOutcome::Refused(Refused::Busy);
     assert_eq!(sends(&out), [(N2, Message::Found { tag: Tag(78), outcome: busy })]);
 }
@@ -83,11 +83,11 @@ fn a_fresh_write_may_be_one_epoch_old_but_not_two() {
     state.epoch = Epoch(5);
     let mut solo = Solo::member(1, &state);
     let of = |epoch| Version { epoch: Epoch(epoch), ..fresh(0) };
-    assert!(matches!(solo.hear(N2, write_of(&key("k"), of(4), true))[..], [Effect::Disk(Job::Write(_))]));
+    assert!(matches!(solo.receive(N2, write_of(&key("k"), of(4), true))[..], [Effect::Disk(Job::Write(_))]));
     let stale = WriteOutcome::StaleEpoch { current: Epoch(5) };
-    assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), of(3), true))), stale);
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), of(3), true))), stale);
     assert!(
-        matches!(solo.hear(N2, write_of(&key("k"), of(3), false))[..], [Effect::Disk(Job::Write(_))]),
+        matches!(solo.receive(N2, write_of(&key("k"), of(3), false))[..], [Effect::Disk(Job::Write(_))]),
         "a repair may be older"
     );
 }
@@ -96,45 +96,45 @@ fn a_fresh_write_may_be_one_epoch_old_but_not_two() {
 fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     let state = formed(4, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
-    let ours = state.table_digest();
-    let mine = ["a", "b", "c", "d"].map(key).into_iter().find(|k| stranger(&state, k).0 != 1).unwrap();
+    let ours = state.ring_digest();
+    let mine = ["a", "b", "c", "d"].map(key).into_iter().find(|k| non_owner(&state, k).0 != 1).unwrap();
     let ask = |solo: &mut Solo, epoch, theirs| {
         let mut message = read_of(&mine, epoch);
-        if let Message::Read { table, .. } = &mut message {
-            *table = theirs;
+        if let Message::Read { ring_digest, .. } = &mut message {
+            *ring_digest = theirs;
         }
-        sends(&solo.hear_exactly(N2, message)).pop().map(|(_, answer)| answer)
+        sends(&solo.receive_raw(N2, message)).pop().map(|(_, answer)| answer)
     };
-    let said = |outcome| Some(Message::Found { tag: Tag(78), outcome });
-    let other = ReadOutcome::Refused(Refused::OtherTable);
+    let found = |outcome| Some(Message::Found { tag: Tag(78), outcome });
+    let other = ReadOutcome::Refused(Refused::RingMismatch);
     assert_eq!(ask(&mut solo, Epoch(1), ours), None, "the read goes to the disk");
-    assert_eq!(ask(&mut solo, Epoch(1), TableDigest(!ours.0)), said(other.clone()));
+    assert_eq!(ask(&mut solo, Epoch(1), RingDigest(!ours.0)), found(other.clone()));
     assert_eq!(solo.node.take_forked(), [N2].into());
     // The next epoch has a different ring. A peer in the previous epoch is compared with the previous ring.
     let next = State { epoch: Epoch(2), keyspaces: Default::default(), ..state.clone() };
-    solo.learn(&next);
-    assert_ne!(next.table_digest(), ours);
-    assert_ne!(ask(&mut solo, Epoch(1), ours), said(other.clone()));
-    assert_eq!(ask(&mut solo, Epoch(1), next.table_digest()), said(other));
-    assert_eq!(solo.node.figures().forks, 2);
+    solo.set_state(&next);
+    assert_ne!(next.ring_digest(), ours);
+    assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
+    assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
+    assert_eq!(solo.node.stats().forks, 2);
     // A node that was never in the peer's epoch cannot detect a fork.
     let mut late = Solo::member(1, &next);
-    assert_eq!(ask(&mut late, Epoch(1), ours), said(ReadOutcome::StaleEpoch { current: Epoch(2) }));
-    assert_eq!(late.node.figures().forks, 0);
+    assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
+    assert_eq!(late.node.stats().forks, 0);
 }
 
 #[test]
 fn writes_for_other_owners_and_invalid_writes_are_refused() {
     let state = formed(4, (3, 2, 2));
-    let away = ["a", "b", "c", "d", "e", "f"].map(key).into_iter().find(|k| stranger(&state, k).0 == 1).unwrap();
+    let away = ["a", "b", "c", "d", "e", "f"].map(key).into_iter().find(|k| non_owner(&state, k).0 == 1).unwrap();
     let mut solo = Solo::member(1, &state);
-    assert_eq!(outcome(&solo.hear(N2, write_of(&away, fresh(0), true))), refused(Refused::NotOwner));
+    assert_eq!(outcome(&solo.receive(N2, write_of(&away, fresh(0), true))), refused(Refused::NotOwner));
     let unknown = Key { keyspace: KeyspaceId(9), ..key("k") };
-    assert_eq!(outcome(&solo.hear(N2, write_of(&unknown, fresh(0), true))), refused(Refused::UnknownKeyspace));
+    assert_eq!(outcome(&solo.receive(N2, write_of(&unknown, fresh(0), true))), refused(Refused::UnknownKeyspace));
     let long = Key { sort_key: vec![0; 5_000].into(), ..key("k") };
-    assert_eq!(outcome(&solo.hear(N2, write_of(&long, fresh(0), true))), refused(Refused::Damaged));
-    assert_eq!(solo.hear(NodeId(99), write_of(&key("k"), fresh(0), true)), [], "a non-member gets no answer");
-    assert_eq!(solo.node.figures().nonsense, 2);
+    assert_eq!(outcome(&solo.receive(N2, write_of(&long, fresh(0), true))), refused(Refused::Damaged));
+    assert_eq!(solo.receive(NodeId(99), write_of(&key("k"), fresh(0), true)), [], "a non-member gets no answer");
+    assert_eq!(solo.node.stats().invalid_messages, 2);
 }
 
 #[test]
@@ -143,17 +143,17 @@ fn queued_large_values_are_bounded_in_bytes() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::bounded(1, &state, limits);
     let large = |epoch| Version { epoch: Epoch(epoch), value: Some(vec![0; 10_000].into()), ..fresh(0) };
-    let write = |solo: &mut Solo, epoch| solo.hear(N2, write_of(&key("k"), large(epoch), true));
+    let write = |solo: &mut Solo, epoch| solo.receive(N2, write_of(&key("k"), large(epoch), true));
     let jobs: Vec<_> = (0..2).flat_map(|_| write(&mut solo, 1)).collect();
     assert_eq!(outcome(&write(&mut solo, 1)), refused(Refused::Busy), "they wait for the disk");
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
-    solo.feed(done(job.job, Outcome::Written(WriteOutcome::Held)));
+    solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
     // Writes that wait for their epoch have the same limit.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
-    solo.learn(&state);
+    solo.set_state(&state);
     assert_eq!((solo.node.early_bytes, solo.node.jobs.large_bytes()), (0, 20_000));
 }
 
@@ -161,8 +161,8 @@ fn queued_large_values_are_bounded_in_bytes() {
 fn an_owner_with_a_full_disk_queue_answers_busy() {
     let limits = Limits { disk_jobs_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    solo.hear(N2, write_of(&key("k"), fresh(0), true));
-    assert_eq!(outcome(&solo.hear(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
+    solo.receive(N2, write_of(&key("k"), fresh(0), true));
+    assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
 }
 
 /// A new owner that has not fetched the partition yet has no records, so its empty answer proves nothing.
@@ -170,10 +170,10 @@ fn an_owner_with_a_full_disk_queue_answers_busy() {
 fn scrub_does_not_restore_an_empty_record_from_a_future_owner() {
     let mut state = formed(1, (1, 1, 1));
     state.members.extend(formed(2, (1, 1, 1)).members);
-    state.asked += 1;
+    state.requested_changes += 1;
     let due = state.due().expect("node 2 is due to get partitions");
     state.apply(&due).expect("a change begins");
-    let moves = |key: &Key| state.tables(key.place(PARTITION_BITS).partition, key.keyspace).all().len() == 2;
+    let moves = |key: &Key| state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all().len() == 2;
     let key = (0..).map(|i| key(&format!("key {i}"))).find(moves).unwrap();
     let mut solo = Solo::member(1, &state);
     let read = Job::Read(ReadJob { job: JobId(0), key: key.clone(), want: Want::Record });
@@ -197,10 +197,10 @@ fn scrub_starts_the_next_partition_at_bucket_0_if_the_current_one_moves_away() {
     let mut solo = Solo::member(1, &all_own);
     let first = scrub_job(&solo.feed(Input::Scrub { partition: Some(gone) })).expect("a scrub job");
     solo.feed(Input::Scrub { partition: Some(kept) });
-    let read_up_to = |bucket| ScrubOutcome::Looked(Looked { next: Some(bucket), ..Looked::default() });
+    let read_up_to = |bucket| ScrubOutcome::Scanned(Scanned { next: Some(bucket), ..Scanned::default() });
     let second = scrub_job(&solo.feed(done(first.job, Outcome::Scrubbed(read_up_to(9))))).expect("the rest");
-    assert_eq!(second.work, ScrubWork::Look { partition: gone, bucket: 9 });
-    solo.learn(&one_owns);
+    assert_eq!(second.work, ScrubWork::Scan { partition: gone, bucket: 9 });
+    solo.set_state(&one_owns);
     let third = scrub_job(&solo.feed(done(second.job, Outcome::Scrubbed(read_up_to(12)))));
-    assert_eq!(third.expect("the next one").work, ScrubWork::Look { partition: kept, bucket: 0 });
+    assert_eq!(third.expect("the next one").work, ScrubWork::Scan { partition: kept, bucket: 0 });
 }

@@ -1,11 +1,11 @@
 //! Tests of read repair.
 
-use super::solo::{Solo, own_read, own_write, reply, sends, stamp, tag};
+use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp};
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::version::Version;
-use crate::node::Figures;
+use crate::node::Stats;
 use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, Outcome};
@@ -26,11 +26,11 @@ fn solo() -> Solo {
 }
 
 fn old() -> Version {
-    version(2, 1, stamp(1), Some("old"))
+    version(2, 1, timestamp(1), Some("old"))
 }
 
 fn new() -> Version {
-    version(3, 1, stamp(2), Some("new"))
+    version(3, 1, timestamp(2), Some("new"))
 }
 
 fn record(version: Version) -> ReadOutcome {
@@ -52,7 +52,7 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
 
 /// Runs a read that finds `mine` on node 1 and `theirs` on a peer. Returns the peer and the effects of its last answer.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
-    let out = solo.ask(get());
+    let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
     solo.feed(done(own_read(&out), Outcome::Found(mine)));
     solo.found(peer, tag(&out), digest(theirs.clone()));
@@ -66,22 +66,22 @@ fn a_stale_peer_is_repaired_after_the_reply() {
     assert!(matches!(out[0], Effect::Reply { .. }), "the client does not wait for the repair: {out:?}");
     let [(to, tag, version)] = &repairs(&out)[..] else { panic!("{out:?}") };
     assert_eq!((*to, version), (peer, &new()), "the repair keeps the version and its dot");
-    assert_eq!(solo.node.figures(), Figures { repairs: [1, 0, 0, 0, 0], records_fetched: 1, ..Figures::default() });
-    assert!(!solo.is_still());
-    solo.written(peer, *tag, WriteOutcome::Held);
-    assert!(solo.is_still());
+    assert_eq!(solo.node.stats(), Stats { repairs: [1, 0, 0, 0, 0], records_fetched: 1, ..Stats::default() });
+    assert!(!solo.is_quiet());
+    solo.written(peer, *tag, WriteOutcome::Stored);
+    assert!(solo.is_quiet());
 }
 
 #[test]
 fn a_peer_without_the_key_is_repaired() {
     let mut solo = solo();
-    let out = solo.ask(get());
+    let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
     solo.feed(done(own_read(&out), Outcome::Found(record(new()))));
     solo.found(peer, tag(&out), digest(old()));
     let out = solo.found(peer, tag(&out), ReadOutcome::Record(Record::default()));
     assert_eq!(repairs(&out).len(), 1);
-    assert_eq!(solo.node.figures().repairs, [0, 1, 0, 0, 0]);
+    assert_eq!(solo.node.stats().repairs, [0, 1, 0, 0, 0]);
 }
 
 #[test]
@@ -93,41 +93,41 @@ fn a_stale_local_store_is_repaired() {
         panic!("{out:?}")
     };
     assert_eq!((&job.version, job.fresh, job.durability), (&new(), false, Durability::Os));
-    assert_eq!(solo.node.figures().repairs, [0, 0, 1, 0, 0]);
-    solo.feed(done(own_write(&out).0, Outcome::Written(WriteOutcome::Held)));
-    assert!(solo.is_still());
+    assert_eq!(solo.node.stats().repairs, [0, 0, 1, 0, 0]);
+    solo.feed(done(own_write(&out).0, Outcome::Written(WriteOutcome::Stored)));
+    assert!(solo.is_quiet());
 }
 
 #[test]
 fn an_owner_that_answers_after_the_reply_is_repaired_too() {
     let mut solo = solo();
-    let first = solo.ask(get());
-    let question = tag(&first);
+    let first = solo.submit(get());
+    let read_tag = tag(&first);
     let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
     let hedge = solo.after(Limits::default().hedge_after_ms);
     let [(late, Message::Read { want: Want::Record, .. })] = sends(&hedge)[..] else { panic!("{hedge:?}") };
     solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
-    let out = solo.found(peer, question, digest(new()));
+    let out = solo.found(peer, read_tag, digest(new()));
     assert!(reply(&out).is_some() && repairs(&out).is_empty());
-    assert!(solo.is_idle() && !solo.is_still());
-    let out = solo.found(late, question, record(old()));
+    assert!(solo.is_idle() && !solo.is_quiet());
+    let out = solo.found(late, read_tag, record(old()));
     let [(to, _, version)] = &repairs(&out)[..] else { panic!("{out:?}") };
     assert_eq!((*to, version), (late, &new()));
-    assert_eq!(solo.found(late, question, record(old())), [], "the read is over");
+    assert_eq!(solo.found(late, read_tag, record(old())), [], "the read is over");
 }
 
 #[test]
 fn a_read_lingers_for_slow_owners_only_for_a_limited_time() {
     let mut solo = solo();
-    let first = solo.ask(get());
+    let first = solo.submit(get());
     let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
     solo.after(Limits::default().hedge_after_ms);
     solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
     solo.found(peer, tag(&first), digest(new()));
     solo.after(Limits::default().repair_after_ms - 1);
-    assert!(!solo.is_still());
+    assert!(!solo.is_quiet());
     solo.after(1);
-    assert!(solo.is_still());
+    assert!(solo.is_quiet());
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn the_number_of_lingering_reads_is_bounded() {
     let limits = Limits { lingering_max: 1, operations_max: 1, ..Limits::default() };
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     for _ in 0..3 {
-        let first = solo.ask(get());
+        let first = solo.submit(get());
         let [(peer, _)] = sends(&first)[..] else { panic!("{first:?}") };
         solo.after(Limits::default().hedge_after_ms);
         solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
@@ -150,7 +150,7 @@ fn repairs_in_flight_are_bounded_and_expire_without_an_answer() {
     let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
     assert_eq!(repairs(&differing(&mut solo, record(new()), old()).1).len(), 1);
     assert_eq!(repairs(&differing(&mut solo, record(new()), old()).1).len(), 0);
-    assert_eq!((solo.node.figures().repairs, solo.node.figures().repairs_dropped), ([1, 0, 0, 0, 0], 1));
+    assert_eq!((solo.node.stats().repairs, solo.node.stats().repairs_dropped), ([1, 0, 0, 0, 0], 1));
     solo.after(Limits::default().repair_after_ms);
     assert_eq!(repairs(&differing(&mut solo, record(new()), old()).1).len(), 1);
 }
@@ -158,11 +158,11 @@ fn repairs_in_flight_are_bounded_and_expire_without_an_answer() {
 #[test]
 fn an_owner_without_a_link_is_not_repaired() {
     let mut solo = solo();
-    let out = solo.ask(Request { quorum: Some(3), ..get() });
+    let out = solo.submit(Request { quorum: Some(3), ..get() });
     solo.feed(done(own_read(&out), Outcome::Found(record(new()))));
     solo.found(N2, tag(&out), digest(new()));
     solo.found(N3, tag(&out), digest(old()));
     solo.link(N3, false);
     let out = solo.found(N3, tag(&out), record(old()));
-    assert_eq!((repairs(&out).len(), solo.node.figures().repairs_dropped), (0, 1));
+    assert_eq!((repairs(&out).len(), solo.node.stats().repairs_dropped), (0, 1));
 }

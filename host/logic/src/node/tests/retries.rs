@@ -10,7 +10,7 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
-use crate::testing::{CARTS, done, formed, key, stranger};
+use crate::testing::{CARTS, done, formed, key, non_owner};
 
 fn put(key: Key, value: &'static str) -> Request {
     let request = Request::new(Operation::Put { key, value: value.into() });
@@ -22,24 +22,24 @@ fn put(key: Key, value: &'static str) -> Request {
 fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
     let cart = Key { keyspace: CARTS, ..key("cart") };
-    let sent = solo.ask(put(cart.clone(), "v"));
-    solo.feed(done(own_write(&sent).0, Outcome::Written(WriteOutcome::Minted { counter: 40 })));
+    let sent = solo.submit(put(cart.clone(), "v"));
+    solo.feed(done(own_write(&sent).0, Outcome::Written(WriteOutcome::DotAllocated { counter: 40 })));
     assert!(matches!(reply(&solo.after(101)), Some(Err(OpError::Timeout { acks: 1, .. }))));
     let first = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 40 };
     let context: Context = [first].into_iter().collect();
-    let out = solo.ask(Request { context: Some(context.clone()), ..put(cart, "v") });
+    let out = solo.submit(Request { context: Some(context.clone()), ..put(cart, "v") });
     assert_eq!(own_write(&out).1.dot.counter, 0, "the retry gets a new dot");
-    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.past == context), "{out:?}");
+    assert!(matches!(&out[0], Effect::Disk(Job::Write(job)) if job.superseded == context), "{out:?}");
 }
 
 #[test]
 fn a_write_is_forwarded_to_the_next_owner_if_the_first_cannot_coordinate() {
     let state = formed(5, (3, 2, 2));
-    for own_trouble in [OpError::ClockOff { offset_ms: 900 }, OpError::NotAdmitted] {
-        let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
-        let out = solo.ask(put(key("k"), "v"));
+    for local_error in [OpError::ClockOff { offset_ms: 900 }, OpError::NotAdmitted] {
+        let mut solo = Solo::member(non_owner(&state, &key("k")).0, &state);
+        let out = solo.submit(put(key("k"), "v"));
         let first = sends(&out)[0].0;
-        let out = solo.hear(first, Message::Forwarded { tag: tag(&out), reply: Err(own_trouble) });
+        let out = solo.receive(first, Message::Forwarded { tag: tag(&out), reply: Err(local_error) });
         let [(second, Message::Forward { .. })] = &sends(&out)[..] else { panic!("{out:?}") };
         assert_ne!(first, *second);
     }
@@ -49,15 +49,15 @@ fn a_write_is_forwarded_to_the_next_owner_if_the_first_cannot_coordinate() {
 #[test]
 fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     let state = formed(5, (3, 2, 2));
-    let mut solo = Solo::member(stranger(&state, &key("k")).0, &state);
-    let asked = sends(&solo.ask(Request::new(Operation::Get { key: key("k") }))).remove(0);
+    let mut solo = Solo::member(non_owner(&state, &key("k")).0, &state);
+    let asked = sends(&solo.submit(Request::new(Operation::Get { key: key("k") }))).remove(0);
     let again = sends(&solo.link(asked.0, true));
     let ([(to, Message::Forward { tag: second, .. })], Message::Forward { tag: first, .. }) = (&again[..], &asked.1)
     else {
         panic!("{again:?}")
     };
     assert_eq!((*to, second), (asked.0, first));
-    let sent = sends(&solo.ask(put(key("k"), "v"))).remove(0).0;
+    let sent = sends(&solo.submit(put(key("k"), "v"))).remove(0).0;
     assert!(
         !sends(&solo.link(sent, true))
             .iter()
@@ -70,12 +70,12 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));
     let mut solo = Solo::member(1, &state);
-    let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
+    let out = solo.submit(Request::new(Operation::Get { key: key("k") }));
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     state.epoch = Epoch(state.epoch.0 + 2);
     state.keyspaces.values_mut().for_each(|keyspace| (keyspace.r, keyspace.w) = (3, 3));
-    solo.learn(&state);
+    solo.set_state(&state);
     let out = solo.found(peer, tag(&out), ReadOutcome::Digest(Record::default().digest()));
     assert_eq!((reply(&out), sends(&out).len()), (None, 2), "{out:?}");
 }

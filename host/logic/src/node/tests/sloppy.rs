@@ -2,7 +2,7 @@
 
 use super::solo::{Solo, own_read, reply, sends, tag};
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{Standing, State, TableDigest};
+use crate::cluster::{MemberState, RingDigest, State};
 use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
@@ -19,7 +19,7 @@ use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, done, formed, key, owners};
 use bytes::Bytes;
 
-const HELD: WriteOutcome = WriteOutcome::Held;
+const STORED: WriteOutcome = WriteOutcome::Stored;
 
 fn put() -> Request {
     let operation = Operation::Put { key: key("k"), value: Bytes::from_static(b"v") };
@@ -35,9 +35,9 @@ fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
 }
 
 /// The requests to store a hint among the effects: fallback node, owner and tag.
-fn kept(effects: &[Effect]) -> Vec<(NodeId, NodeId, Tag)> {
+fn hint_requests(effects: &[Effect]) -> Vec<(NodeId, NodeId, Tag)> {
     let keep = |(to, message)| match message {
-        Message::Keep { tag, owner, .. } => Some((to, owner, tag)),
+        Message::StoreHint { tag, owner, .. } => Some((to, owner, tag)),
         _ => None,
     };
     sends(effects).into_iter().filter_map(keep).collect()
@@ -62,7 +62,7 @@ fn owner_without(away: &[NodeId], request: Request) -> (Solo, Vec<Effect>) {
     for node in away {
         solo.link(*node, false);
     }
-    let out = solo.ask(request);
+    let out = solo.submit(request);
     (solo, out)
 }
 
@@ -70,23 +70,23 @@ fn owner_without(away: &[NodeId], request: Request) -> (Solo, Vec<Effect>) {
 fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     let (_, [_, b, c], [x, y]) = five();
     let (mut solo, out) = owner_without(&[b, c], put());
-    let asked = kept(&out);
-    let [(stand_in, owner, tag)] = asked[..] else { panic!("one is enough: {out:?}") };
-    assert!([x, y].contains(&stand_in) && [b, c].contains(&owner));
-    assert_eq!(reply(&solo.held_here(&out)), None);
-    assert_eq!(acks(&solo.written(stand_in, tag, HELD)), (1, 1));
+    let asked = hint_requests(&out);
+    let [(fallback, owner, tag)] = asked[..] else { panic!("one is enough: {out:?}") };
+    assert!([x, y].contains(&fallback) && [b, c].contains(&owner));
+    assert_eq!(reply(&solo.store_local(&out)), None);
+    assert_eq!(acks(&solo.written(fallback, tag, STORED)), (1, 1));
     // The owner without a fallback node gets an ordinary hint, which does not count towards W.
-    let owed: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
-    assert_eq!(owed, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
+    let pending: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
+    assert_eq!(pending, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }
 
 #[test]
 fn a_write_that_is_not_sloppy_uses_no_fallback_node() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[b, c], Request { sloppy: false, deadline_ms: Some(500), ..put() });
-    assert_eq!((kept(&out), reply(&solo.held_here(&out))), (Vec::new(), None));
+    assert_eq!((hint_requests(&out), reply(&solo.store_local(&out))), (Vec::new(), None));
     let after = solo.after(500);
-    assert!(kept(&after).is_empty());
+    assert!(hint_requests(&after).is_empty());
     assert!(matches!(reply(&after), Some(Err(OpError::Timeout { acks: 1, hints: 0, .. }))), "{after:?}");
 }
 
@@ -96,8 +96,8 @@ fn hints_on_an_owner_do_not_count_towards_w() {
     for node in [2, 3] {
         solo.link(NodeId(node), false);
     }
-    let out = solo.ask(Request { deadline_ms: Some(500), ..put() });
-    assert_eq!(reply(&solo.held_here(&out)), None);
+    let out = solo.submit(Request { deadline_ms: Some(500), ..put() });
+    assert_eq!(reply(&solo.store_local(&out)), None);
     assert!(matches!(reply(&solo.after(500)), Some(Err(OpError::Timeout { acks: 1, hints: 0, .. }))));
 }
 
@@ -105,29 +105,29 @@ fn hints_on_an_owner_do_not_count_towards_w() {
 fn a_slow_owner_gets_a_fallback_node_and_a_prompt_one_does_not() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[], put());
-    solo.held_here(&out);
-    assert_eq!(kept(&solo.after(Limits::default().stand_in_after_ms - 1)), []);
-    let asked = kept(&solo.after(1));
+    solo.store_local(&out);
+    assert_eq!(hint_requests(&solo.after(Limits::default().stand_in_after_ms - 1)), []);
+    let asked = hint_requests(&solo.after(1));
     assert_eq!(asked.len(), 1, "{asked:?}");
-    assert_eq!(acks(&solo.written(c, tag(&out), HELD)), (2, 0), "the owner may still answer first");
+    assert_eq!(acks(&solo.written(c, tag(&out), STORED)), (2, 0), "the owner may still answer first");
     let (mut solo, out) = owner_without(&[], put());
-    solo.held_here(&out);
-    assert_eq!(acks(&solo.written(b, tag(&out), HELD)), (2, 0));
-    assert_eq!(kept(&solo.after(Limits::default().stand_in_after_ms)), []);
+    solo.store_local(&out);
+    assert_eq!(acks(&solo.written(b, tag(&out), STORED)), (2, 0));
+    assert_eq!(hint_requests(&solo.after(Limits::default().stand_in_after_ms)), []);
 }
 
 #[test]
 fn another_fallback_node_is_asked_after_a_refusal_or_a_broken_link() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[b, c], put());
-    let (first, _, tag) = kept(&out)[0];
+    let (first, _, tag) = hint_requests(&out)[0];
     let out = solo.written(first, tag, WriteOutcome::Refused(Refused::HintsFull));
-    let (second, _, _) = kept(&out)[0];
+    let (second, _, _) = hint_requests(&out)[0];
     assert_ne!(first, second);
     let (mut solo, out) = owner_without(&[b, c], put());
-    let (first, _, _) = kept(&out)[0];
+    let (first, _, _) = hint_requests(&out)[0];
     let out = solo.link(first, false);
-    let (second, _, _) = kept(&out)[0];
+    let (second, _, _) = hint_requests(&out)[0];
     assert_ne!(first, second);
 }
 
@@ -138,39 +138,40 @@ fn a_non_owner_coordinates_a_sloppy_write_if_no_owner_is_reachable() {
     for owner in owners {
         solo.link(owner, false);
     }
-    let strict = solo.ask(Request { sloppy: false, ..put() });
+    let strict = solo.submit(Request { sloppy: false, ..put() });
     assert_eq!(reply(&strict), Some(Err(OpError::NoOwner)));
-    let out = solo.ask(put());
+    let out = solo.submit(put());
     let HintJob { job, work: HintWork::Keep(hint, Durability::Sync) } = hint_job(&out) else { panic!("{out:?}") };
     assert!(hint.counted && owners.contains(&hint.id.owner));
-    let [(to, owner, tag)] = kept(&out)[..] else { panic!("{out:?}") };
+    let [(to, owner, tag)] = hint_requests(&out)[..] else { panic!("{out:?}") };
     assert!(to == y && owner != hint.id.owner, "two nodes for two owners");
     assert_eq!(reply(&solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)))), None);
-    assert_eq!(acks(&solo.written(y, tag, HELD)), (0, 2));
+    assert_eq!(acks(&solo.written(y, tag, STORED)), (0, 2));
 }
 
 /// Creates node `me`, and sends it a request to store a hint for `owner`.
-fn asked_to_keep(limits: Limits, me: NodeId, owner: NodeId, key: Key, version: Version) -> (Solo, Vec<Effect>) {
+fn send_hint_to(limits: Limits, me: NodeId, owner: NodeId, key: Key, version: Version) -> (Solo, Vec<Effect>) {
     let mut solo = Solo::bounded(me.0, &five().0, limits);
     let from = NodeId(if me.0 == 1 { 2 } else { 1 });
-    let (past, table, durability) = (Context::default(), TableDigest::default(), Durability::Sync);
-    let out = solo.hear(from, Message::Keep { tag: Tag(7), owner, key, version, past, table, durability });
+    let (superseded, ring_digest, durability) = (Context::default(), RingDigest::default(), Durability::Sync);
+    let out = solo
+        .receive(from, Message::StoreHint { tag: Tag(7), owner, key, version, superseded, ring_digest, durability });
     (solo, out)
 }
 
 fn version() -> Version {
-    crate::testing::version(2, 1, super::solo::stamp(0), Some("v"))
+    crate::testing::version(2, 1, super::solo::timestamp(0), Some("v"))
 }
 
 #[test]
 fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
     let (_, [a, _, _], [x, _]) = five();
-    let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
+    let (mut solo, out) = send_hint_to(Limits::default(), x, a, key("k"), version());
     let HintJob { job, work: HintWork::Keep(hint, Durability::Sync) } = hint_job(&out) else { panic!("{out:?}") };
     assert!(hint.counted && sends(&out).is_empty(), "no ack before the hint is stored");
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)));
-    assert!(matches!(sends(&out)[..], [(_, Message::Written { tag: Tag(7), outcome: HELD })]), "{out:?}");
-    assert_eq!(solo.node.hints().map(|(o, owed)| (o, owed.counted)).collect::<Vec<_>>(), [(a, 1)]);
+    assert!(matches!(sends(&out)[..], [(_, Message::Written { tag: Tag(7), outcome: STORED })]), "{out:?}");
+    assert_eq!(solo.node.hints().map(|(o, pending)| (o, pending.counted)).collect::<Vec<_>>(), [(a, 1)]);
 
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, work: HintWork::Load { .. } } = hint_job(&load) else { panic!("{load:?}") };
@@ -197,7 +198,7 @@ fn a_fallback_node_refuses_a_hint_that_it_cannot_store_or_deliver() {
         (Limits::default(), a, unknown, version(), Refused::UnknownKeyspace),
         (Limits::default(), a, key("k"), damaged, Refused::Damaged),
     ] {
-        let (solo, out) = asked_to_keep(limits, x, owner, key, version);
+        let (solo, out) = send_hint_to(limits, x, owner, key, version);
         let refused = WriteOutcome::Refused(why);
         assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
         assert_eq!(solo.node.hints().count(), 0);
@@ -207,52 +208,54 @@ fn a_fallback_node_refuses_a_hint_that_it_cannot_store_or_deliver() {
 #[test]
 fn a_leaving_member_is_no_fallback_node() {
     let (mut state, [a, b, c], [x, y]) = five();
-    state.members.get_mut(&x).unwrap().standing = Standing::Leaving;
+    state.members.get_mut(&x).unwrap().state = MemberState::Leaving;
     for _ in 0..4 {
         let mut solo = Solo::member(a.0, &state);
         solo.link(b, false);
         solo.link(c, false);
-        let out = solo.ask(put());
-        let [(stand_in, _, _)] = kept(&out)[..] else { panic!("{out:?}") };
-        assert_eq!(stand_in, y);
+        let out = solo.submit(put());
+        let [(fallback, _, _)] = hint_requests(&out)[..] else { panic!("{out:?}") };
+        assert_eq!(fallback, y);
     }
     let mut leaving = Solo::member(x.0, &state);
-    let (tag, past, durability) = (Tag(7), Context::default(), Durability::Sync);
-    let table = TableDigest::default();
-    let keep = Message::Keep { tag, owner: a, key: key("k"), version: version(), past, table, durability };
-    let out = leaving.hear(y, keep);
+    let (tag, superseded, durability) = (Tag(7), Context::default(), Durability::Sync);
+    let ring_digest = RingDigest::default();
+    let keep =
+        Message::StoreHint { tag, owner: a, key: key("k"), version: version(), superseded, ring_digest, durability };
+    let out = leaving.receive(y, keep);
     let refused = WriteOutcome::Refused(Refused::NotOwner);
     assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
     for owner in [a, b, c] {
         leaving.link(owner, false);
     }
-    let out = leaving.ask(put());
+    let out = leaving.submit(put());
     assert!(
-        kept(&out).iter().all(|(node, _, _)| *node == y) && leaving.node.hints().all(|(_, owed)| owed.counted == 0)
+        hint_requests(&out).iter().all(|(node, _, _)| *node == y)
+            && leaving.node.hints().all(|(_, pending)| pending.counted == 0)
     );
 }
 
 #[test]
 fn a_failed_store_on_a_fallback_node_is_a_refusal_not_a_dropped_hint() {
     let (_, [a, _, _], [x, _]) = five();
-    let (mut solo, out) = asked_to_keep(Limits::default(), x, a, key("k"), version());
+    let (mut solo, out) = send_hint_to(Limits::default(), x, a, key("k"), version());
     let job = hint_job(&out).job;
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Refused(Refused::DiskFull))));
     let refused = WriteOutcome::Refused(Refused::DiskFull);
     assert!(matches!(&sends(&out)[..], [(_, Message::Written { outcome, .. })] if *outcome == refused), "{out:?}");
-    assert_eq!((solo.node.hints().count(), solo.node.figures().hints_dropped), (0, [0; 5]));
+    assert_eq!((solo.node.hints().count(), solo.node.stats().hints_dropped), (0, [0; 5]));
 }
 
 #[test]
 fn a_counted_hint_goes_to_a_new_owner_if_its_owner_has_left() {
-    let is_owner = five().2.map(hint_of_one_that_left);
+    let is_owner = five().2.map(deliver_orphan_hint);
     assert!(is_owner.contains(&true) && is_owner.contains(&false), "{is_owner:?}");
 }
 
 /// Checks the delivery of a hint whose owner has left. Returns whether the fallback node became an owner.
-fn hint_of_one_that_left(stand_in: NodeId) -> bool {
+fn deliver_orphan_hint(fallback: NodeId) -> bool {
     let (mut state, [a, _, _], _) = five();
-    let (mut solo, out) = asked_to_keep(Limits::default(), stand_in, a, key("k"), version());
+    let (mut solo, out) = send_hint_to(Limits::default(), fallback, a, key("k"), version());
     let HintJob { job, work: HintWork::Keep(hint, _) } = hint_job(&out) else { panic!("{out:?}") };
     solo.feed(done(job, Outcome::Hinted(HintOutcome::Done)));
     state.members.remove(&a);
@@ -260,20 +263,20 @@ fn hint_of_one_that_left(stand_in: NodeId) -> bool {
         state.members.keys().map(|node| Candidate { node: *node, zone: "", weight: 100 }).collect();
     let ring = Ring::solve(PARTITION_BITS, 3, &left, state.ring.as_ref()).unwrap();
     state.ring = Some(ring);
-    solo.learn(&state);
+    solo.set_state(&state);
     assert_eq!(solo.node.hints().count(), 1, "a counted hint stays");
     let load = solo.after(Limits::default().hint_retry_ms);
     let HintJob { job, .. } = hint_job(&load);
     let out = solo.feed(done(job, Outcome::Hinted(HintOutcome::Loaded { hints: vec![hint], damaged: vec![] })));
     let owners = owners(&state, &key("k"));
-    let is_owner = owners.contains(&stand_in);
+    let is_owner = owners.contains(&fallback);
     let out = if is_owner {
         assert!(sends(&out).is_empty(), "a new owner writes the hint to its own store");
-        solo.held_here(&out)
+        solo.store_local(&out)
     } else {
         let [(to, Message::Write { tag, .. })] = sends(&out)[..] else { panic!("{out:?}") };
         assert!(owners.contains(&to), "{out:?}");
-        solo.written(to, tag, HELD)
+        solo.written(to, tag, STORED)
     };
     assert!(matches!(hint_job(&out).work, HintWork::Drop(_)));
     is_owner
@@ -285,31 +288,31 @@ fn confirmed(zones: [&str; 3], node_confirms: u8) -> (Solo, [NodeId; 3], Vec<Eff
         state.members.get_mut(owner).unwrap().zone = zone.into();
     }
     let mut solo = Solo::member(owners[0].0, &state);
-    let out = solo.ask(Request { sloppy: false, node_confirms: Some(node_confirms), ..put() });
+    let out = solo.submit(Request { sloppy: false, node_confirms: Some(node_confirms), ..put() });
     (solo, owners, out)
 }
 
 #[test]
 fn acks_from_one_zone_count_as_one_for_node_confirms() {
     let (mut solo, [_, b, c], out) = confirmed(["a", "a", "b"], 2);
-    assert_eq!(reply(&solo.held_here(&out)), None);
-    assert_eq!(reply(&solo.written(b, tag(&out), HELD)), None, "W acks, but all from one zone");
-    assert_eq!(acks(&solo.written(c, tag(&out), HELD)), (3, 0));
+    assert_eq!(reply(&solo.store_local(&out)), None);
+    assert_eq!(reply(&solo.written(b, tag(&out), STORED)), None, "W acks, but all from one zone");
+    assert_eq!(acks(&solo.written(c, tag(&out), STORED)), (3, 0));
     let (mut solo, [_, b, _], out) = confirmed(["", "", ""], 2);
-    solo.held_here(&out);
-    assert_eq!(acks(&solo.written(b, tag(&out), HELD)), (2, 0), "a node without a zone is its own zone");
+    solo.store_local(&out);
+    assert_eq!(acks(&solo.written(b, tag(&out), STORED)), (2, 0), "a node without a zone is its own zone");
 }
 
 #[test]
 fn node_confirms_above_the_number_of_zones_is_a_clear_error() {
-    let says = |out: &[Effect]| match reply(out) {
+    let error_text = |out: &[Effect]| match reply(out) {
         Some(Err(OpError::Invalid(text))) => text,
         other => panic!("{other:?}"),
     };
-    let text = says(&confirmed(["a", "a", "b"], 3).2);
+    let text = error_text(&confirmed(["a", "a", "b"], 3).2);
     assert!(text.contains("node_confirms is 3") && text.contains("2 zones"), "{text}");
-    assert!(says(&confirmed(["a", "a", "b"], 4).2).contains("1 to 3"));
-    assert!(says(&confirmed(["a", "a", "b"], 0).2).contains("1 to 3"));
+    assert!(error_text(&confirmed(["a", "a", "b"], 4).2).contains("1 to 3"));
+    assert!(error_text(&confirmed(["a", "a", "b"], 0).2).contains("1 to 3"));
 }
 
 #[test]
@@ -319,8 +322,8 @@ fn a_refused_write_may_be_sent_again_with_its_request_id() {
     state.members.get_mut(&owners[1]).unwrap().zone = "a".into();
     let mut solo = Solo::member(owners[0].0, &state);
     let asked = |confirms| Request { sloppy: false, request_id: Some(5), node_confirms: Some(confirms), ..put() };
-    assert!(matches!(reply(&solo.ask(asked(3))), Some(Err(OpError::Invalid(_)))));
-    let out = solo.ask(asked(2));
+    assert!(matches!(reply(&solo.submit(asked(3))), Some(Err(OpError::Invalid(_)))));
+    let out = solo.submit(asked(2));
     assert_eq!((reply(&out), sends(&out).len()), (None, 2), "the write starts as a new one");
 }
 
@@ -332,7 +335,7 @@ fn a_read_asks_owners_in_enough_zones() {
     }
     let mut solo = Solo::member(owners[0].0, &state);
     let get = Request { node_confirms: Some(2), quorum: Some(1), ..Request::new(Operation::Get { key: key("k") }) };
-    let out = solo.ask(get);
+    let out = solo.submit(get);
     let to: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
     assert_eq!(to, [owners[2]], "the owner in the other zone");
     let answer: Option<Reply> = reply(&out);
@@ -345,14 +348,14 @@ fn the_hedge_delay_follows_the_latency_of_recent_reads() {
     let most = Limits::default().hedge_after_ms * 1_000;
     assert_eq!(solo.node.hedge_after_us(), most);
     for _ in 0..400 {
-        let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
+        let out = solo.submit(Request::new(Operation::Get { key: key("k") }));
         solo.now.mono_us += 3_000;
         let (job, outcome) = (own_read(&out), ReadOutcome::Record(Record::default()));
         solo.feed(done(job, Outcome::Found(outcome)));
     }
     let after = solo.node.hedge_after_us();
     assert!((3_000..4_000).contains(&after), "{after}");
-    let out = solo.ask(Request::new(Operation::Get { key: key("k") }));
+    let out = solo.submit(Request::new(Operation::Get { key: key("k") }));
     assert_eq!(sends(&out).len(), 0, "R = 1: the local store is enough");
     assert_eq!(sends(&solo.after(5)).len(), 2, "the slow read is hedged");
 }

@@ -1,7 +1,7 @@
 //! A test harness for a single node. The test plays its clients, its peers and its disk.
 
 use crate::cluster::gossip::GossipSettings;
-use crate::cluster::{State, TableDigest};
+use crate::cluster::{RingDigest, State};
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::time::{Hlc, Now};
@@ -9,32 +9,32 @@ use crate::model::version::Version;
 use crate::node::{Node, NodeOptions};
 use crate::protocol::answer::Reply;
 use crate::protocol::event::{Effect, Input, Ticket};
-use crate::protocol::job::{Job, JobId, Outcome, SealJob, SealOutcome, SealWork};
+use crate::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::request::Request;
-use crate::testing::{Rules, done};
+use crate::testing::{FakeResolver, done};
 use std::sync::Arc;
 
 /// The Unix time at which a test starts, in milliseconds.
-pub(super) const BIRTH_MS: u64 = 1_800_000_000_000;
+pub(super) const START_MS: u64 = 1_800_000_000_000;
 
 /// The timestamp `ms` milliseconds after the start of the test.
-pub(super) fn stamp(ms: u64) -> Hlc {
-    Hlc::from_ms(BIRTH_MS + ms)
+pub(super) fn timestamp(ms: u64) -> Hlc {
+    Hlc::from_ms(START_MS + ms)
 }
 
 pub(super) struct Solo {
     pub(super) node: Node,
     pub(super) now: Now,
-    pub(super) rules: Rules,
+    pub(super) rules: FakeResolver,
 }
 
 impl Solo {
     /// Node `me` without cluster state. Its boot id is `me` too.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
-        let (opening, gossip) = (u128::from(me), GossipSettings::default());
-        let node = Node::new(NodeOptions { me: NodeId(me), opening, limits, gossip, seed: 1, unsure: Vec::new() });
-        Self { node, now: Now { mono_us: 0, wall_ms: BIRTH_MS }, rules: Rules::Work }
+        let (boot_id, gossip) = (u128::from(me), GossipSettings::default());
+        let node = Node::new(NodeOptions { me: NodeId(me), boot_id, limits, gossip, seed: 1, unverified: Vec::new() });
+        Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }
     }
 
     /// A member of a formed cluster. It is linked to all other members, and their clocks agree with its own.
@@ -45,10 +45,10 @@ impl Solo {
     /// Like [`Self::member`], with custom limits.
     pub(super) fn bounded(me: u64, state: &State, limits: Limits) -> Self {
         let mut solo = Self::new(me, limits);
-        solo.learn(state);
+        solo.set_state(state);
         for peer in state.members.keys().copied().filter(|id| id.0 != me) {
             solo.link(peer, true);
-            solo.feed(Input::Clock { from: peer, clock: stamp(0).into() });
+            solo.feed(Input::Clock { from: peer, clock: timestamp(0).into() });
         }
         solo
     }
@@ -58,52 +58,55 @@ impl Solo {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
         // Answer the load of the GC watermarks at once, like a disk that was never purged.
-        let marks = |effect: &Effect| match effect {
-            Effect::Disk(Job::Seal(SealJob { job, work: SealWork::Marks })) => Some(*job),
+        let watermark_job = |effect: &Effect| match effect {
+            Effect::Disk(Job::Gc(GcJob { job, work: GcWork::Watermarks })) => Some(*job),
             _ => None,
         };
-        for job in out.iter().filter_map(marks).collect::<Vec<_>>() {
-            let outcome = SealOutcome::Marks(Vec::new());
-            self.node.step(self.now, done(job, Outcome::Sealed(outcome)), &self.rules, &mut out);
+        for job in out.iter().filter_map(watermark_job).collect::<Vec<_>>() {
+            let outcome = GcOutcome::Watermarks(Vec::new());
+            self.node.step(self.now, done(job, Outcome::Gc(outcome)), &self.rules, &mut out);
         }
-        out.retain(|effect| !matches!(effect, Effect::Datagram { .. } | Effect::Disk(Job::Seal(_))));
+        out.retain(|effect| !matches!(effect, Effect::Datagram { .. } | Effect::Disk(Job::Gc(_))));
         out
     }
 
-    pub(super) fn learn(&mut self, state: &State) -> Vec<Effect> {
+    pub(super) fn set_state(&mut self, state: &State) -> Vec<Effect> {
         self.feed(Input::Cluster(Arc::new(state.clone())))
     }
 
-    pub(super) fn ask(&mut self, request: Request) -> Vec<Effect> {
+    pub(super) fn submit(&mut self, request: Request) -> Vec<Effect> {
         self.feed(Input::Client { ticket: Ticket(1), request })
     }
 
     /// Submits a request that the node must answer at once, and returns the reply.
     pub(super) fn refusal(&mut self, request: Request) -> Reply {
-        let out = self.ask(request);
+        let out = self.submit(request);
         assert_eq!(out.len(), 1, "{out:?}");
         reply(&out).expect("an immediate reply")
     }
 
     /// Delivers a message from a peer, after setting its ring digest to this node's.
-    pub(super) fn hear(&mut self, from: NodeId, mut message: Message) -> Vec<Effect> {
-        if let Message::Write { table, .. } | Message::Keep { table, .. } | Message::Read { table, .. } = &mut message {
-            *table = self.node.state.table_digest();
+    pub(super) fn receive(&mut self, from: NodeId, mut message: Message) -> Vec<Effect> {
+        if let Message::Write { ring_digest, .. }
+        | Message::StoreHint { ring_digest, .. }
+        | Message::Read { ring_digest, .. } = &mut message
+        {
+            *ring_digest = self.node.state.ring_digest();
         }
-        self.hear_exactly(from, message)
+        self.receive_raw(from, message)
     }
 
-    pub(super) fn hear_exactly(&mut self, from: NodeId, message: Message) -> Vec<Effect> {
+    pub(super) fn receive_raw(&mut self, from: NodeId, message: Message) -> Vec<Effect> {
         let clock = Hlc::from_ms(self.now.wall_ms).into();
         self.feed(Input::Peer { from, clock, message })
     }
 
     pub(super) fn written(&mut self, from: NodeId, tag: Tag, outcome: WriteOutcome) -> Vec<Effect> {
-        self.hear(from, Message::Written { tag, outcome })
+        self.receive(from, Message::Written { tag, outcome })
     }
 
     pub(super) fn found(&mut self, from: NodeId, tag: Tag, outcome: ReadOutcome) -> Vec<Effect> {
-        self.hear(from, Message::Found { tag, outcome })
+        self.receive(from, Message::Found { tag, outcome })
     }
 
     pub(super) fn link(&mut self, peer: NodeId, up: bool) -> Vec<Effect> {
@@ -118,9 +121,9 @@ impl Solo {
     }
 
     /// Completes the local write job among the effects successfully.
-    pub(super) fn held_here(&mut self, effects: &[Effect]) -> Vec<Effect> {
+    pub(super) fn store_local(&mut self, effects: &[Effect]) -> Vec<Effect> {
         let job = own_write(effects).0;
-        self.feed(done(job, Outcome::Written(WriteOutcome::Held)))
+        self.feed(done(job, Outcome::Written(WriteOutcome::Stored)))
     }
 
     /// Whether no operation waits for its reply. Operations may still linger.
@@ -131,7 +134,7 @@ impl Solo {
     }
 
     /// Whether the node is idle, and also has no lingering operation or read repair.
-    pub(super) fn is_still(&self) -> bool {
+    pub(super) fn is_quiet(&self) -> bool {
         let node = &self.node;
         self.is_idle() && node.ops.is_empty() && node.lingering_bytes == 0 && node.repairs.len() == 0
     }
@@ -183,7 +186,17 @@ pub(super) fn tag(effects: &[Effect]) -> Tag {
 
 /// A write message from a peer, with tag 77.
 pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
-    let (past, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
-    let (ordered, table) = (false, TableDigest::default());
-    Message::Write { tag: Tag(77), key: key.clone(), version, past, fresh, ordered, table, durability, receipt: None }
+    let (superseded, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
+    let (ordered, ring_digest) = (false, RingDigest::default());
+    Message::Write {
+        tag: Tag(77),
+        key: key.clone(),
+        version,
+        superseded,
+        fresh,
+        ordered,
+        ring_digest,
+        durability,
+        receipt: None,
+    }
 }

@@ -1,7 +1,7 @@
 //! Jobs of tombstone GC.
 
 use super::JobId;
-use crate::cluster::Mark;
+use crate::cluster::Watermark;
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::Hlc;
 use alloc::vec::Vec;
@@ -9,22 +9,20 @@ use bytes::Bytes;
 
 /// A disk job of tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SealJob {
+pub struct GcJob {
     pub job: JobId,
-    pub work: SealWork,
+    pub work: GcWork,
 }
 
 /// The kinds of disk work in tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SealWork {
+pub enum GcWork {
     /// Load the watermark up to which each partition has been purged. The node requests this once, before other GC
     /// work.
-    Marks,
+    Watermarks,
     /// Check for stored hints of `epoch` or earlier. If there are none, fsync, so that a power cut can't bring any
     /// back.
-    Drain {
-        epoch: Epoch,
-    },
+    Drain { epoch: Epoch },
     /// Make all earlier writes durable (fsync).
     Flush,
     /// Remove tombstones.
@@ -36,7 +34,7 @@ pub enum SealWork {
 pub struct Purge {
     pub partition: PartitionId,
     /// The partition's GC watermark. Only tombstones that it covers are removed.
-    pub seal: Mark,
+    pub watermark: Watermark,
     /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
     /// Scan all records instead of the tombstone index, because the partition has no stored watermark.
@@ -47,16 +45,16 @@ pub struct Purge {
 
 /// The result of a [`GcJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum SealOutcome {
+pub enum GcOutcome {
     /// The watermark up to which each partition has been purged. A partition that is not listed was never purged.
-    Marks(Vec<(PartitionId, Mark)>),
+    Watermarks(Vec<(PartitionId, Watermark)>),
     /// No hint of the requested epoch or earlier is stored.
     Drained {
         /// The earliest timestamp of the remaining hints.
         least: Option<Hlc>,
     },
     /// A hint of the requested epoch or earlier is still stored for this owner.
-    Keeps(NodeId),
+    HintPending(NodeId),
     Flushed,
     Purged {
         /// The number of records removed.

@@ -32,7 +32,7 @@ pub struct Hint {
     pub key: Key,
     pub version: Version,
     /// The dots that the version supersedes.
-    pub past: Context,
+    pub superseded: Context,
     /// Whether the hint counted towards a sloppy quorum. Such a hint must be kept until the owner has stored the
     /// version.
     pub counted: bool,
@@ -64,9 +64,7 @@ pub enum HintWork {
     /// Remove these hints.
     Drop(Vec<HintId>),
     /// Remove a bounded number of the hints for an owner.
-    Forget {
-        owner: NodeId,
-    },
+    Forget { owner: NodeId },
 }
 
 /// The result of a [`HintJob`].

@@ -10,12 +10,12 @@ mod plugin;
 mod record;
 mod scrub;
 
-pub use gc::{Purge, SealJob, SealOutcome, SealWork};
+pub use gc::{GcJob, GcOutcome, GcWork, Purge};
 pub use hint::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
-pub use moves::{MoveJob, MoveOutcome, MoveWork, Narrow};
-pub use plugin::{AskJob, Question, Told};
-pub use record::{Apply, CompareJob, Deed, ListJob, ReadJob, WriteJob};
-pub use scrub::{Checked, Looked, ScrubJob, ScrubOutcome, ScrubWork};
+pub use moves::{KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
+pub use plugin::{PluginInput, PluginJob, PluginOutput};
+pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, WriteJob};
+pub use scrub::{Checked, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 
 use crate::model::id::Key;
 use crate::protocol::exchange::Found;
@@ -36,7 +36,7 @@ pub enum Job {
     /// Reads a page of records.
     List(ListJob),
     /// Calls the plugin of a keyspace for a client's read.
-    Ask(AskJob),
+    Plugin(PluginJob),
     /// Stores, loads or removes hints.
     Hint(HintJob),
     /// Reads digests or records for anti-entropy.
@@ -46,7 +46,7 @@ pub enum Job {
     /// Flushes, surveys or removes the records of partitions that move.
     Move(MoveJob),
     /// Checks that hints are drained, or purges tombstones.
-    Seal(SealJob),
+    Gc(GcJob),
 }
 
 /// The queue in which a job must wait. Only one thread changes the store, so two merges of a key never overlap.
@@ -70,12 +70,12 @@ pub enum Outcome {
     Written(WriteOutcome),
     Found(ReadOutcome),
     Listed(PageOutcome),
-    Told(Told),
+    Called(PluginOutput),
     Hinted(HintOutcome),
     Compared(Found),
     Scrubbed(ScrubOutcome),
     Moved(MoveOutcome),
-    Sealed(SealOutcome),
+    Gc(GcOutcome),
 }
 
 /// A finished job. Only [`Job::done`] creates one, so no kind of job can omit the keys that it changed.
@@ -97,12 +97,12 @@ impl Job {
             Self::Write(WriteJob { job, .. })
             | Self::Read(ReadJob { job, .. })
             | Self::List(ListJob { job, .. })
-            | Self::Ask(AskJob { job, .. })
+            | Self::Plugin(PluginJob { job, .. })
             | Self::Hint(HintJob { job, .. })
             | Self::Compare(CompareJob { job, .. })
             | Self::Scrub(ScrubJob { job, .. })
             | Self::Move(MoveJob { job, .. })
-            | Self::Seal(SealJob { job, .. }) => *job,
+            | Self::Gc(GcJob { job, .. }) => *job,
         }
     }
 
@@ -112,19 +112,19 @@ impl Job {
             Self::Write(_) | Self::Hint(_) => Queue::Commit,
             Self::List(job) if job.ask.scans => Queue::Background,
             Self::Read(_) | Self::List(_) => Queue::Read,
-            Self::Ask(_) => Queue::Plugin,
+            Self::Plugin(_) => Queue::Plugin,
             Self::Compare(_) => Queue::Background,
             Self::Scrub(job) => match job.work {
-                ScrubWork::Look { .. } => Queue::Background,
-                ScrubWork::Check { .. } | ScrubWork::Mend { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
+                ScrubWork::Scan { .. } => Queue::Background,
+                ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
             },
             Self::Move(job) => match job.work {
                 // After a large delete, an engine may take long to find the next record. Writes must not wait for the
                 // scan.
-                MoveWork::Survey | MoveWork::Room => Queue::Background,
+                MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
-            Self::Seal(_) => Queue::Maintenance,
+            Self::Gc(_) => Queue::Maintenance,
         }
     }
 
@@ -147,24 +147,24 @@ impl Job {
         match self {
             Self::Write(job) => {
                 // A write that failed in the store may still be visible.
-                let is_held = matches!(outcome, Outcome::Written(written) if written.is_held());
-                (is_held || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
+                let is_stored = matches!(outcome, Outcome::Written(written) if written.is_stored());
+                (is_stored || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
             }
             Self::Scrub(job) => match job.work {
-                ScrubWork::Mend { key, .. } => alloc::vec![key],
-                ScrubWork::Look { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
+                ScrubWork::Restore { key, .. } => alloc::vec![key],
+                ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
                 // The node has closed the watches of a lost partition or a dropped keyspace before it removes records.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
-                MoveWork::Flush | MoveWork::Survey | MoveWork::Room => Vec::new(),
+                MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },
-            Self::Seal(job) => match job.work {
+            Self::Gc(job) => match job.work {
                 // Readers see a purged key as absent before and after the purge.
-                SealWork::Purge(_) => Vec::new(),
-                SealWork::Marks | SealWork::Drain { .. } | SealWork::Flush => Vec::new(),
+                GcWork::Purge(_) => Vec::new(),
+                GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush => Vec::new(),
             },
-            Self::Read(_) | Self::List(_) | Self::Ask(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
+            Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
         }
     }
 }
@@ -189,11 +189,11 @@ impl Outcome {
             Self::Written(_) | Self::Found(_) | Self::Listed(_) | Self::Hinted(_) => {
                 self.refusal() == Some(Refused::Store)
             }
-            Self::Told(_) => false,
+            Self::Called(_) => false,
             Self::Compared(found) => matches!(found, Found::Failed),
             Self::Scrubbed(outcome) => matches!(outcome, ScrubOutcome::Failed),
             Self::Moved(outcome) => matches!(outcome, MoveOutcome::Failed),
-            Self::Sealed(outcome) => matches!(outcome, SealOutcome::Failed),
+            Self::Gc(outcome) => matches!(outcome, GcOutcome::Failed),
         }
     }
 }
@@ -209,11 +209,11 @@ mod tests {
     fn a_job_reports_its_key_as_changed_unless_it_is_certainly_unchanged() {
         let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))));
         let changed = |outcome| write().done(Outcome::Written(outcome)).changed;
-        assert_eq!(changed(WriteOutcome::Held), [key("k")]);
+        assert_eq!(changed(WriteOutcome::Stored), [key("k")]);
         assert_eq!(changed(WriteOutcome::Refused(Refused::Store)), [key("k")]);
-        assert_eq!(changed(WriteOutcome::StaleStamp { latest: Hlc(2) }), []);
-        let work = ScrubWork::Mend { key: key("k"), record: Record::default() };
-        let restored = Job::Scrub(ScrubJob { job: JobId(1), work }).done(Outcome::Scrubbed(ScrubOutcome::Mended));
+        assert_eq!(changed(WriteOutcome::StaleTimestamp { latest: Hlc(2) }), []);
+        let work = ScrubWork::Restore { key: key("k"), record: Record::default() };
+        let restored = Job::Scrub(ScrubJob { job: JobId(1), work }).done(Outcome::Scrubbed(ScrubOutcome::Restored));
         assert_eq!(restored.changed, [key("k")]);
     }
 }

@@ -21,12 +21,12 @@ pub enum MoveWork {
     /// List the partitions of which this node stores records.
     Survey,
     /// Report how much free space the disk has.
-    Room,
+    CheckSpace,
     /// Remove this node's records of a partition, in bounded steps.
     Drop {
         partition: PartitionId,
         /// Restricts the removal to some keyspaces. `None`: all keyspaces.
-        only: Option<Narrow>,
+        only: Option<KeyspaceFilter>,
         /// Resume after this engine key. Empty: from the start.
         after: Bytes,
     },
@@ -43,7 +43,7 @@ pub enum MoveWork {
 /// Selects the keyspaces to remove from a partition. A node can lose a partition for keyspaces with a small N, and
 /// still own it for keyspaces with a larger N.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Narrow {
+pub struct KeyspaceFilter {
     /// Remove only keyspaces whose N is less than this. A keyspace whose N has grown in the meantime stays.
     pub below: u8,
     /// Remove only these keyspaces, whose owners are known to have the records. If another keyspace's N has shrunk in
@@ -57,7 +57,7 @@ pub enum MoveOutcome {
     Flushed,
     /// One `(partition, N)` pair for each replication factor N of which this node stores records in that partition.
     Surveyed(Vec<(PartitionId, u8)>),
-    Room(FreeSpace),
+    Space(FreeSpace),
     /// One step of [`MoveWork::Drop`] has ended.
     Dropped {
         /// The number of records removed.

@@ -10,19 +10,19 @@ use bytes::Bytes;
 
 /// A call of a data type or a resolver for a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct AskJob {
+pub struct PluginJob {
     pub job: JobId,
     /// The key that the client reads.
     pub key: Key,
-    pub code: ResolverHash,
-    pub question: Question,
+    pub plugin: ResolverHash,
+    pub input: PluginInput,
     /// The request's deadline. After it, the call can be skipped, because no client waits for the result.
     pub until: MonoUs,
 }
 
 /// The input of a [`PluginJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Question {
+pub enum PluginInput {
     /// A client's query on the join of a data type's states.
     View {
         /// The states that R owners returned, at least one.
@@ -33,60 +33,62 @@ pub enum Question {
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
     /// Several inputs, for the keys of one page.
-    Many(Vec<Question>),
+    Many(Vec<PluginInput>),
 }
 
-impl Question {
+impl PluginInput {
     /// The total size of the states or values in the input.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = match self {
             Self::View { states, .. } => states,
             Self::Merge(siblings) => &siblings.values,
-            Self::Many(questions) => return questions.iter().map(Self::bytes).sum(),
+            Self::Many(inputs) => return inputs.iter().map(Self::bytes).sum(),
         };
         values.iter().map(Bytes::len).sum()
     }
 
-    fn ask(&self, code: ResolverHash, types: &dyn DataTypes, resolve: &dyn Resolve) -> Told {
+    fn call(&self, plugin: ResolverHash, types: &dyn DataTypes, resolve: &dyn Resolve) -> PluginOutput {
         match self {
-            Self::View { states, text } => Told::View(types.view(code, states, text)),
-            Self::Merge(siblings) => Told::Merge(resolve.merge(code, siblings)),
-            Self::Many(questions) => Told::Many(questions.iter().map(|one| one.ask(code, types, resolve)).collect()),
+            Self::View { states, text } => PluginOutput::View(types.view(plugin, states, text)),
+            Self::Merge(siblings) => PluginOutput::Merge(resolve.merge(plugin, siblings)),
+            Self::Many(inputs) => {
+                PluginOutput::Many(inputs.iter().map(|one| one.call(plugin, types, resolve)).collect())
+            }
         }
     }
 
-    fn too_late(&self) -> Told {
+    fn timed_out(&self) -> PluginOutput {
         let reason = || "it did not run before the deadline".into();
         match self {
-            Self::View { .. } => Told::View(Err(TypeError::Failed(reason()))),
-            Self::Merge(_) => Told::Merge(Err(ResolveError::Failed(reason()))),
-            Self::Many(questions) => Told::Many(questions.iter().map(Self::too_late).collect()),
+            Self::View { .. } => PluginOutput::View(Err(TypeError::Failed(reason()))),
+            Self::Merge(_) => PluginOutput::Merge(Err(ResolveError::Failed(reason()))),
+            Self::Many(inputs) => PluginOutput::Many(inputs.iter().map(Self::timed_out).collect()),
         }
     }
 }
 
 /// The output of a [`PluginJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Told {
+pub enum PluginOutput {
     /// The result of [`PluginInput::View`].
     View(Result<Bytes, TypeError>),
     /// The result of [`PluginInput::Merge`].
     Merge(Result<Merged, ResolveError>),
     /// The results of [`PluginInput::Many`], in order.
-    Many(Vec<Told>),
+    Many(Vec<PluginOutput>),
 }
 
-impl AskJob {
+impl PluginJob {
     /// Calls the plugin.
     #[must_use]
-    pub fn ask(&self, types: &dyn DataTypes, resolve: &dyn Resolve) -> Told {
-        self.question.ask(self.code, types, resolve)
+    pub fn call(&self, types: &dyn DataTypes, resolve: &dyn Resolve) -> PluginOutput {
+        self.input.call(self.plugin, types, resolve)
     }
 
     /// The error output for a job that did not start before its deadline.
     #[must_use]
-    pub fn too_late(&self) -> Told {
-        self.question.too_late()
+    pub fn timed_out(&self) -> PluginOutput {
+        self.input.timed_out()
     }
 }

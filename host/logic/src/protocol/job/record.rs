@@ -20,10 +20,10 @@ pub struct WriteJob {
     /// The version to merge into the record.
     pub version: Version,
     /// The dots that the version supersedes.
-    pub past: Context,
+    pub superseded: Context,
     /// Set if the version has no dot yet: the wall clock in milliseconds, with which [`crate::index::dots`] allocates
     /// the dot.
-    pub mint: Option<u64>,
+    pub allocate_dot: Option<u64>,
     /// Set for a client's write, as opposed to a repair. The job rejects it if the record has a later timestamp.
     pub fresh: bool,
     /// The durability that must be reached before the job is done.
@@ -34,7 +34,7 @@ pub struct WriteJob {
     pub replaces: bool,
     /// Dots that must already be stored. Applying `superseded` without them would delete versions whose successors are
     /// missing. Empty if `superseded` belongs to this version alone.
-    pub beside: Vec<Dot>,
+    pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
     /// The receipt of the data type operation that produces or produced the version.
@@ -47,21 +47,21 @@ pub struct WriteJob {
 pub struct Apply {
     /// The versions that a quorum read returned. The job's `superseded` is the causal context of that read.
     pub seen: Vec<Version>,
-    pub deed: Deed,
+    pub action: ApplyAction,
     /// The client connection that sent the operation, to which plugin failures are attributed.
     pub connection: u64,
 }
 
 /// What an [`Apply`] does to the state of a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Deed {
+pub enum ApplyAction {
     /// Apply this operation to the state.
     Operate(Bytes),
     /// An earlier attempt applied the operation under this dot, but may not have reached a quorum. Write the state that
     /// contains the operation again.
-    Again(Dot),
+    Rewrite(Dot),
     /// Change nothing, and report whether this replica has a receipt for the operation.
-    Recall,
+    Dedup,
 }
 
 /// Reads a record or its digest from this node's store.

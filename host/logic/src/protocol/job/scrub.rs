@@ -18,35 +18,30 @@ pub struct ScrubJob {
 pub enum ScrubWork {
     /// Compare a bounded number of a partition's records with the stored digests. Writes continue during the scan, so a
     /// mismatch only makes a bucket suspect.
-    Look {
+    Scan {
         partition: PartitionId,
         /// The bucket at which the scan starts.
         bucket: u16,
     },
     /// Verify one bucket while no write runs, and correct its digests.
-    Check {
-        partition: PartitionId,
-        bucket: u16,
-    },
+    Check { partition: PartitionId, bucket: u16 },
     /// Replace a damaged record with the other owners' copy.
-    Mend {
+    Restore {
         key: Key,
         /// The merged record of the other owners. Empty if they do not have the key.
         record: Record,
     },
     /// Mark restored records as verified by anti-entropy, so that the node still trusts them after a restart.
-    Trust {
-        keys: Vec<Key>,
-    },
+    Trust { keys: Vec<Key> },
 }
 
 /// The result of a [`ScrubJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScrubOutcome {
-    Looked(Looked),
+    Scanned(Scanned),
     Checked(Checked),
     /// The record was replaced with the other owners' copy. The node serves it after anti-entropy has verified it.
-    Mended,
+    Restored,
     Trusted,
     /// The engine can't read a bucket, because one of its files is corrupt.
     Unreadable {
@@ -58,7 +53,7 @@ pub enum ScrubOutcome {
 
 /// The result of [`ScrubWork::Scan`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Looked {
+pub struct Scanned {
     /// The number of records scanned.
     pub records: u64,
     /// The total size of the scanned records.

@@ -7,9 +7,9 @@ use crate::model::id::Dot;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
 use crate::port::{NewState, StoreError, TypeError};
-use crate::protocol::job::{Apply, Deed, WriteJob};
+use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::replica::shadow::{Called, Gathering};
+use crate::replica::shadow::{Called, TrialCollector};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -25,57 +25,57 @@ impl Slot {
         job: &WriteJob,
         apply: &Apply,
         ports: Ports<'_>,
-        gathering: &mut Gathering<'_>,
+        collector: &mut TrialCollector<'_>,
     ) -> WriteOutcome {
         let Ok(known) = self.receipt(job, ports) else { return WriteOutcome::Refused(Refused::Store) };
-        if apply.deed == Deed::Recall && known.is_none() {
-            return WriteOutcome::Recalled(None);
+        if apply.action == ApplyAction::Dedup && known.is_none() {
+            return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
             // `merge_group` replaces this outcome with the slot's refusal.
             self.jobs.push(i);
-            return WriteOutcome::Held;
+            return WriteOutcome::Stored;
         }
-        if let (Deed::Recall, Some(known)) = (&apply.deed, known) {
+        if let (ApplyAction::Dedup, Some(known)) = (&apply.action, known) {
             self.jobs.push(i);
-            return self.recall(job, known, ports);
+            return self.dedup(job, known, ports);
         }
-        if let Some(latest) = self.latest_beside(job.version.dot).filter(|at| job.fresh && *at >= job.version.written) {
-            return WriteOutcome::StaleStamp { latest };
+        if let Some(latest) = self.latest_except(job.version.dot).filter(|at| job.fresh && *at >= job.version.written) {
+            return WriteOutcome::StaleTimestamp { latest };
         }
         let held = match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
             Ok(held) => held,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
-        let mut past = self.past.clone();
-        past.unite(&job.past);
-        held.iter().for_each(|version| past.add(version.dot));
+        let mut superseded = self.superseded.clone();
+        superseded.unite(&job.superseded);
+        held.iter().for_each(|version| superseded.add(version.dot));
         let states = self.states(&held, job, apply);
         let Dot { node, incarnation, .. } = job.version.dot;
-        let clock = job.mint.unwrap_or(job.version.written.0);
-        let Some(counter) = ports.mints.next(past.highest(node, incarnation), clock) else {
+        let clock = job.allocate_dot.unwrap_or(job.version.written.0);
+        let Some(counter) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
             return WriteOutcome::Refused(Refused::Damaged);
         };
-        let made = match &apply.deed {
+        let made = match &apply.action {
             // A receipt exists, but the record that contained the operation was dropped or lost.
-            Deed::Operate(_) if known.is_some_and(|known| !past.covers(known.dot)) => {
+            ApplyAction::Operate(_) if known.is_some_and(|known| !superseded.covers(known.dot)) => {
                 return WriteOutcome::Refused(Refused::Store);
             }
-            Deed::Operate(operation) if known.is_none() => {
-                let at = (Dot { node, incarnation: ports.mints.actor(incarnation), counter }, job.version.written);
+            ApplyAction::Operate(operation) if known.is_none() => {
+                let at = (Dot { node, incarnation: ports.dots.actor(incarnation), counter }, job.version.written);
                 let made = ports.types.apply(self.policy.resolver, at, &states, operation);
                 if let Ok(NewState { state, .. }) = &made {
                     let (operation, made) = (operation.clone(), state.clone());
                     let called = || Called::Operation { at, states, operation, made };
-                    gathering.operated(&job.key, self.policy.resolver, called);
+                    collector.add_operation(&job.key, self.policy.resolver, called);
                 }
                 made
             }
             // This node applied the operation, but the record lacks it. So the local disk has lost data.
-            Deed::Again(dot) if !past.covers(*dot) || states.is_empty() => {
+            ApplyAction::Rewrite(dot) if !superseded.covers(*dot) || states.is_empty() => {
                 return WriteOutcome::Refused(Refused::DamagedRecord);
             }
-            Deed::Recall | Deed::Operate(_) | Deed::Again(_) => {
+            ApplyAction::Dedup | ApplyAction::Operate(_) | ApplyAction::Rewrite(_) => {
                 ports.types.join(self.policy.resolver, &states).map(|state| NewState { state, reply: None })
             }
         };
@@ -95,15 +95,15 @@ impl Slot {
         };
         let receipt = |id| Receipt { id, dot: version.dot, written: version.written };
         self.receipts.extend(job.receipt.map(receipt));
-        self.grow(&past);
+        self.supersede(&superseded);
         self.put(version, false);
         self.jobs.push(i);
-        WriteOutcome::Applied { counter, state, past, reply }
+        WriteOutcome::Applied { counter, state, superseded, reply }
     }
 
     /// Counts a failed operation towards the quarantine of its data type.
     fn blame(&self, job: &WriteJob, apply: &Apply, error: &TypeError, ports: Ports<'_>) {
-        if let (TypeError::Failed(reason), Deed::Operate(_)) = (error, &apply.deed) {
+        if let (TypeError::Failed(reason), ApplyAction::Operate(_)) = (error, &apply.action) {
             let key = digest::key_hash(&job.key.engine_key(ports.partition_bits));
             ports.types.blame(self.policy.resolver, key, apply.connection, reason);
         }
@@ -117,12 +117,12 @@ impl Slot {
     }
 
     /// Answers a deduplication query for an operation that this replica has stored. The answer includes the record.
-    fn recall(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
+    fn dedup(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
         match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
             Ok(versions) => {
                 let mut record = Record::default();
                 versions.into_iter().for_each(|version| record.insert(version));
-                WriteOutcome::Recalled(Some((dot, record.with_past(&self.past))))
+                WriteOutcome::DedupAnswer(Some((dot, record.with_superseded(&self.superseded))))
             }
             Err(refused) => WriteOutcome::Refused(refused),
         }
@@ -134,8 +134,8 @@ impl Slot {
     /// `seen`.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
-        let ours = held.iter().filter(|v| !job.past.covers(v.dot) || has(seen, v.dot));
-        let theirs = seen.iter().filter(|v| !self.past.covers(v.dot) && !has(held, v.dot));
+        let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));
+        let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(held, v.dot));
         ours.chain(theirs).filter_map(|version| version.value.clone()).collect()
     }
 }

@@ -10,21 +10,21 @@ use crate::model::id::Key;
 use crate::model::version::Version;
 use crate::port::{Merged, ResolveError, ResolverHash};
 use crate::protocol::message::Refused;
-use crate::replica::shadow::Gathering;
+use crate::replica::shadow::TrialCollector;
 use alloc::vec::Vec;
 
 impl Slot {
     /// Replaces the candidates with the resolver's result. Returns false if the resolver gave no valid result, so that
     /// all siblings are kept.
-    pub(super) fn settle_by_value(
+    pub(super) fn resolve_by_value(
         &mut self,
         ports: Ports<'_>,
         engine_key: &[u8],
         key: &Key,
-        gathering: &mut Gathering<'_>,
+        collector: &mut TrialCollector<'_>,
     ) -> bool {
         let resolver = self.policy.resolver;
-        if resolver == ResolverHash::NOBODY {
+        if resolver == ResolverHash::NONE {
             return false;
         }
         let versions = match self.versions(ports, engine_key) {
@@ -38,14 +38,14 @@ impl Slot {
         let merged = match ports.resolve.merge(resolver, &siblings) {
             Ok(merged) if merged.fits(versions.len()) => merged,
             // A retry of the write may succeed.
-            Err(ResolveError::NoRoom(_)) => {
+            Err(ResolveError::NoSpace(_)) => {
                 self.failed = Some(Refused::Busy);
                 return true;
             }
             _ => return false,
         };
-        gathering.settled_by_value(key, resolver, &siblings, &merged);
-        self.leave(match merged {
+        collector.add_by_value(key, resolver, &siblings, &merged);
+        self.replace_all(match merged {
             Merged::Value(value) => alloc::vec![Version::merged(&versions, value)],
             Merged::Kept(rows) => rows.iter().filter_map(|row| versions.get(*row as usize).cloned()).collect(),
         });
@@ -53,7 +53,7 @@ impl Slot {
     }
 
     /// Replaces all candidates with `versions`.
-    fn leave(&mut self, versions: Vec<Version>) {
+    fn replace_all(&mut self, versions: Vec<Version>) {
         let candidate = |version| Candidate { row: Row::of(&version), fresh: Some(version) };
         self.candidates = versions.into_iter().map(candidate).collect();
         // The result may equal the stored record, which then needs no write.

@@ -3,8 +3,8 @@
 //! The digests show which partitions still have such records. A partition's digests are reset last, so an interrupted
 //! sweep resumes after a restart.
 
-use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, without};
-use crate::index::metadata::Outline;
+use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, reset_deltas};
+use crate::index::metadata::RecordMeta;
 use crate::index::tombstones;
 use crate::model::id::{KeyspaceId, PartitionId, Place};
 use crate::model::record::Record;
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use core::ops::ControlFlow;
 
 /// The maximum number of seeks in one job, so that the job does not delay writes for long.
-const LOOKS_MAX: usize = 256;
+const SEEKS_MAX: usize = 256;
 
 pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<MoveOutcome, StoreError> {
     let is_dropped = |keyspace: KeyspaceId| keyspace < next && ports.digests.copies(keyspace).is_none();
@@ -28,7 +28,7 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
     let start = if is_within { from.clone() } else { partition.engine_keys().0 };
     let (records, rest) = remove_from(ports, partition, start, next, is_dropped)?;
     if rest.is_none() {
-        let left = without(ports, partition, is_dropped);
+        let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
     // An empty position makes the next job start at the next partition with dropped keyspaces.
@@ -45,10 +45,10 @@ fn remove_from(
     is_dropped: impl Fn(KeyspaceId) -> bool,
 ) -> Result<(u64, Option<Bytes>), StoreError> {
     let end = partition.engine_keys().1;
-    let (mut batch, mut records, mut bytes, mut looks) = (Vec::new(), 0, 0, 0);
+    let (mut batch, mut records, mut bytes, mut seeks) = (Vec::new(), 0, 0, 0);
     let mut rest = Some(start);
-    while let Some(from) = rest.take_if(|_| looks < LOOKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX) {
-        looks += 1;
+    while let Some(from) = rest.take_if(|_| seeks < SEEKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX) {
+        seeks += 1;
         ports.store.scan(Table::Records, &from, Some(&end), &mut |key, value| {
             let Some(prefix) = prefix_of(key) else { return ControlFlow::Continue(()) };
             if !is_dropped(keyspace_of(prefix)) {
@@ -58,8 +58,8 @@ fn remove_from(
             }
             batch.push(Change::Delete { table: Table::Records, key: Bytes::copy_from_slice(key) });
             let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
-            if let Some(tombstone) = tombstones::tombstone(&Outline::of(&record).rows) {
-                let key = tombstones::note_key(partition, tombstone.epoch, key);
+            if let Some(tombstone) = tombstones::tombstone(&RecordMeta::of(&record).rows) {
+                let key = tombstones::entry_key(partition, tombstone.epoch, key);
                 batch.push(Change::Delete { table: Table::Digests, key });
             }
             (records, bytes) = (records + 1, bytes + value.len());
@@ -82,9 +82,9 @@ mod tests {
     use crate::model::time::Hlc;
     use crate::port::Read;
     use crate::protocol::job::{MoveWork, WriteJob};
-    use crate::replica::absorb;
+    use crate::replica::merge_writes;
     use crate::replica::moves::work;
-    use crate::testing::{Disk, LWW, Rules, job, key, version};
+    use crate::testing::{Disk, FakeResolver, LWW, job, key, version};
     use alloc::collections::BTreeMap;
     use alloc::format;
 
@@ -103,7 +103,8 @@ mod tests {
     fn a_sweep_deletes_exactly_the_records_of_dropped_keyspaces() {
         const KEYS: u64 = 3_000;
         let disk = Disk::default();
-        let known = |ids: &[u32]| disk.digests(|sums| sums.learn(ids.iter().map(|id| (KeyspaceId(*id), 3))));
+        let known =
+            |ids: &[u32]| disk.digests(|digests| digests.set_keyspaces(ids.iter().map(|id| (KeyspaceId(*id), 3))));
         let ids = [LWW.0, LWW.0 + 1, LWW.0 + 2, LWW.0 + 3, LWW.0 + 5];
         known(&ids);
         for id in ids {
@@ -113,14 +114,14 @@ mod tests {
                 WriteJob { durability: Durability::Os, ..job(&key, version(1, n, Hlc(n), value)) }
             };
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
-            assert!(absorb(disk.ports(&Rules::Work), &jobs).0.iter().all(|outcome| outcome.is_held()));
+            assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
         // The last keyspace is unknown too, but its id is not below `next`. So it is new, not dropped.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {
             let part = MoveWork::Sweep { next: KeyspaceId(LWW.0 + 5), from };
-            let MoveOutcome::Swept { records, next } = work(disk.ports(&Rules::Work), &part) else { panic!() };
+            let MoveOutcome::Swept { records, next } = work(disk.ports(&FakeResolver::Work), &part) else { panic!() };
             (parts, removed) = (parts + 1, removed + records);
             let Some(next) = next else { break };
             from = next;
@@ -129,17 +130,17 @@ mod tests {
         let keys = KEYS as usize;
         assert_eq!((removed, records(&disk)), (2 * KEYS, [0, 2, 5].map(|i| (LWW.0 + i, keys)).into()));
         let all = [0, 1, 2, 3, 5].map(|i| (KeyspaceId(LWW.0 + i), 3));
-        let said = recompute(&disk, all.into()).unwrap();
-        disk.digests(|sums| {
-            sums.learn(all);
-            assert_eq!(sums.held(), said.held());
+        let recomputed = recompute(&disk, all.into()).unwrap();
+        disk.digests(|digests| {
+            digests.set_keyspaces(all);
+            assert_eq!(digests.held(), recomputed.held());
         });
-        let mut notes = 0;
+        let mut entries = 0;
         disk.scan(Table::Digests, tombstones::MARKS_SPAN.0, None, &mut |key, _| {
-            notes += usize::from(tombstones::read_note_key(key).is_some());
+            entries += usize::from(tombstones::read_entry_key(key).is_some());
             ControlFlow::Continue(())
         })
         .unwrap();
-        assert_eq!(notes, 3 * keys / 5, "index entries are deleted with their tombstones");
+        assert_eq!(entries, 3 * keys / 5, "index entries are deleted with their tombstones");
     }
 }

@@ -1,28 +1,28 @@
 //! Tests that scrub detects silent corruption and restores lost records.
 
 use super::*;
-use crate::index::digest::{Age, Range, Sums};
+use crate::index::digest::{Age, BucketDigests, Range};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Read as _, Store};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
-use crate::replica::{absorb, find};
-use crate::testing::{Disk, PARTITION_BITS, Rules, job, key, version};
+use crate::replica::{find, merge_writes};
+use crate::testing::{Disk, FakeResolver, PARTITION_BITS, job, key, version};
 
 fn filled() -> Disk {
     let disk = Disk::default();
     for i in 1..200 {
         let version = Version { epoch: Epoch(i % 7), ..version(1, i, Hlc(i), Some("v")) };
         let jobs = [WriteJob { fresh: false, ..job(&key(&format!("key {i}")), version) }];
-        assert_eq!(absorb(disk.ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
+        assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     }
     disk
 }
 
-fn looked(disk: &Disk, partition: PartitionId, bucket: u16) -> Looked {
-    match work(disk.ports(&Rules::Work), &ScrubWork::Look { partition, bucket }) {
-        ScrubOutcome::Looked(looked) => looked,
+fn scan_from(disk: &Disk, partition: PartitionId, bucket: u16) -> Scanned {
+    match work(disk.ports(&FakeResolver::Work), &ScrubWork::Scan { partition, bucket }) {
+        ScrubOutcome::Scanned(scanned) => scanned,
         other => panic!("{other:?}"),
     }
 }
@@ -33,24 +33,27 @@ fn scrub_all(disk: &Disk) -> Vec<(Place, Checked)> {
     for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
         let mut next = Some(0);
         while let Some(bucket) = next {
-            let looked = looked(disk, partition, bucket);
-            for bucket in looked.suspects {
-                found.push((Place { partition, bucket }, check(disk.ports(&Rules::Work), partition, bucket).unwrap()));
+            let scanned = scan_from(disk, partition, bucket);
+            for bucket in scanned.suspects {
+                found.push((
+                    Place { partition, bucket },
+                    check(disk.ports(&FakeResolver::Work), partition, bucket).unwrap(),
+                ));
             }
-            next = looked.next;
+            next = scanned.next;
         }
     }
     found
 }
 
-fn sums(disk: &Disk, partition: PartitionId) -> [Option<Sums>; 3] {
+fn kept_digests(disk: &Disk, partition: PartitionId) -> [Option<BucketDigests>; 3] {
     let range = |age| Range { partition, copies_min: 1, epoch: Epoch(9), age, purged: Epoch(0), closed: Epoch(0) };
-    Age::ALL.map(|age| disk.digests(|digests| digests.sums(range(age))))
+    Age::ALL.map(|age| disk.digests(|digests| digests.bucket_digests(range(age))))
 }
 
-fn said(disk: &Disk, partition: PartitionId) -> [Option<Sums>; 3] {
+fn recomputed_digests(disk: &Disk, partition: PartitionId) -> [Option<BucketDigests>; 3] {
     let range = |age| Range { partition, copies_min: 1, epoch: Epoch(9), age, purged: Epoch(0), closed: Epoch(0) };
-    Age::ALL.map(|age| disk.recomputed().sums(range(age)))
+    Age::ALL.map(|age| disk.recomputed().bucket_digests(range(age)))
 }
 
 #[test]
@@ -67,20 +70,20 @@ fn scans_read_every_record_once_in_pieces_of_bounded_size() {
     let value = "v".repeat(20_000);
     for i in 1..200 {
         let jobs = [job(&key(&format!("key {i}")), version(1, i, Hlc(i), Some(&value)))];
-        assert_eq!(absorb(disk.ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
+        assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     }
-    let (mut records, mut looks) = (0, 0);
+    let (mut records, mut scans) = (0, 0);
     for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
         let mut next = Some(0);
         while let Some(bucket) = next {
-            let looked = looked(&disk, partition, bucket);
-            assert!(looked.bytes < LOOK_BYTES_MAX + 5 * 20_100 && looked.suspects.is_empty(), "{looked:?}");
-            assert!(looked.next.is_none_or(|next| next > bucket));
-            (records, looks, next) = (records + looked.records, looks + 1, looked.next);
+            let scanned = scan_from(&disk, partition, bucket);
+            assert!(scanned.bytes < SCAN_BYTES_MAX + 5 * 20_100 && scanned.suspects.is_empty(), "{scanned:?}");
+            assert!(scanned.next.is_none_or(|next| next > bucket));
+            (records, scans, next) = (records + scanned.records, scans + 1, scanned.next);
         }
     }
     assert_eq!(records, 199);
-    assert!(looks > 1 << PARTITION_BITS, "{looks} scans");
+    assert!(scans > 1 << PARTITION_BITS, "{scans} scans");
 }
 
 #[test]
@@ -94,21 +97,21 @@ fn a_damaged_record_is_reported_refused_and_restored_from_other_owners() {
     let engine_key = Bytes::from(key("key 42").engine_key(PARTITION_BITS));
     let named = Checked { damaged: vec![engine_key.clone()], differed: true, ..found[0].1.clone() };
     assert_eq!(found, [(place, named)]);
-    assert_eq!(sums(&disk, place.partition), said(&disk, place.partition));
-    let find = || find(disk.ports(&Rules::Work), &key("key 42"), Want::Record);
+    assert_eq!(kept_digests(&disk, place.partition), recomputed_digests(&disk, place.partition));
+    let find = || find(disk.ports(&FakeResolver::Work), &key("key 42"), Want::Record);
     assert_eq!(find(), ReadOutcome::Refused(Refused::DamagedRecord), "a damaged record is not reported as absent");
 
-    let mend = ScrubWork::Mend { key: key("key 42"), record: good.clone() };
-    assert_eq!(work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
+    let restore = ScrubWork::Restore { key: key("key 42"), record: good.clone() };
+    assert_eq!(work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
     assert_eq!(find(), ReadOutcome::Record(good.clone()));
-    assert_eq!(sums(&disk, place.partition), sums(&filled(), place.partition));
+    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&filled(), place.partition));
     let kept = [QUARANTINE, &engine_key].concat();
     assert!(crate::port::Read::get(&disk, Table::Digests, &kept).unwrap().is_some(), "the damaged bytes are kept");
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
     // A late restore finds a readable record, and leaves it unchanged.
-    let late = ScrubWork::Mend { key: key("key 42"), record: Record::default() };
-    assert_eq!(work(disk.ports(&Rules::Work), &late), ScrubOutcome::Mended);
+    let late = ScrubWork::Restore { key: key("key 42"), record: Record::default() };
+    assert_eq!(work(disk.ports(&FakeResolver::Work), &late), ScrubOutcome::Restored);
     assert_eq!(find(), ReadOutcome::Record(good));
 }
 
@@ -118,10 +121,10 @@ fn a_damaged_record_that_no_other_owner_has_is_deleted_and_writable() {
     disk.damage(&key("key 42"));
     disk.restart();
     scrub_all(&disk);
-    let mend = ScrubWork::Mend { key: key("key 42"), record: Record::default() };
-    assert_eq!(work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
+    let restore = ScrubWork::Restore { key: key("key 42"), record: Record::default() };
+    assert_eq!(work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
     let jobs = [job(&key("key 42"), version(2, 1, Hlc(500), Some("new")))];
-    assert_eq!(absorb(disk.ports(&Rules::Work), &jobs).0, [WriteOutcome::Held]);
+    assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
     assert_eq!(scrub_all(&disk), []);
 }
 
@@ -133,16 +136,20 @@ fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
     let place = key("key 77").place(PARTITION_BITS);
     // The metadata cache still has the record that the disk is about to lose.
     let again = [WriteJob { fresh: false, ..job(&key("key 77"), good) }];
-    assert_eq!(absorb(disk.ports(&Rules::Work), &again).0, [WriteOutcome::Held]);
+    assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).0, [WriteOutcome::Stored]);
     disk.apply(vec![Change::Delete { table: Table::Records, key: lost.into() }], Durability::Sync).unwrap();
-    assert_eq!(sums(&disk, place.partition), sums(&whole, place.partition), "the loss is silent");
+    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&whole, place.partition), "the loss is silent");
     let found = scrub_all(&disk);
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].0, place);
     assert!(found[0].1.differed && found[0].1.damaged.is_empty());
-    assert_ne!(sums(&disk, place.partition), sums(&whole, place.partition), "anti-entropy can detect the loss");
-    assert_eq!(absorb(disk.ports(&Rules::Work), &again).1.written, 1, "the repair is written");
-    assert_eq!(sums(&disk, place.partition), sums(&whole, place.partition));
+    assert_ne!(
+        kept_digests(&disk, place.partition),
+        kept_digests(&whole, place.partition),
+        "anti-entropy can detect the loss"
+    );
+    assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).1.written, 1, "the repair is written");
+    assert_eq!(kept_digests(&disk, place.partition), kept_digests(&whole, place.partition));
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
 }
@@ -154,7 +161,7 @@ fn a_check_that_fails_on_a_full_disk_changes_nothing() {
     disk.restart();
     let Place { partition, bucket } = key("key 42").place(PARTITION_BITS);
     disk.fail(Some(StoreError::Full("no space".into())));
-    let check = || work(disk.ports(&Rules::Work), &ScrubWork::Check { partition, bucket });
+    let check = || work(disk.ports(&FakeResolver::Work), &ScrubWork::Check { partition, bucket });
     assert_eq!(check(), ScrubOutcome::Failed);
     disk.fail(None);
     assert!(matches!(check(), ScrubOutcome::Checked(checked) if checked.damaged.len() == 1 && checked.differed));
@@ -165,12 +172,12 @@ fn a_damaged_record_of_a_dropped_keyspace_is_deleted_without_a_copy() {
     let disk = filled();
     let (gone, engine_key) = (key("key 7"), key("key 7").engine_key(PARTITION_BITS));
     disk.damage(&gone);
-    disk.digests(|digests| digests.learn([]));
+    disk.digests(|digests| digests.set_keyspaces([]));
     assert_eq!(scrub_all(&disk).iter().flat_map(|(_, checked)| &checked.damaged).count(), 1);
-    let replace = |record| work(disk.ports(&Rules::Work), &ScrubWork::Mend { key: gone.clone(), record });
-    assert_eq!(replace(Record::of(version(1, 7, Hlc(7), Some("v")))), ScrubOutcome::Mended);
+    let replace = |record| work(disk.ports(&FakeResolver::Work), &ScrubWork::Restore { key: gone.clone(), record });
+    assert_eq!(replace(Record::of(version(1, 7, Hlc(7), Some("v")))), ScrubOutcome::Restored);
     assert!(disk.get(Table::Records, &engine_key).unwrap().is_some(), "the damaged record is left in place");
-    assert_eq!(replace(Record::default()), ScrubOutcome::Mended);
+    assert_eq!(replace(Record::default()), ScrubOutcome::Restored);
     assert_eq!(disk.get(Table::Records, &engine_key).unwrap(), None);
     assert_eq!(disk.get(Table::Digests, &[QUARANTINE, &engine_key[..]].concat()).unwrap(), None);
 }

@@ -2,7 +2,9 @@ use super::*;
 use crate::model::id::{Incarnation, NodeId};
 use crate::model::time::Hlc;
 use crate::replica;
-use crate::testing::{FIRST_CODE, LWW_CODE, Rules, TALLIES, TALLY_CODE, Tallies, UNION_CODE, UNIONS, key, version};
+use crate::testing::{
+    FIRST_PLUGIN, FakeResolver, LWW_PLUGIN, TALLIES, TALLY_PLUGIN, Tallies, UNION_PLUGIN, UNIONS, key, version,
+};
 use alloc::vec;
 
 fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
@@ -21,56 +23,56 @@ fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
         keys.push(Key { keyspace: KeyspaceId(keyspace), ..key(&format!("k{i}")) });
         verdicts.push(Verdict::Keep(versions as u32 - 1));
     }
-    let settled = Settled::Metadata { keys, conflicts: columns, verdicts };
-    Trial { keyspace: KeyspaceId(keyspace), shadow: shadow(LWW_CODE, FIRST_CODE), settled }
+    let resolved = Resolved::Metadata { keys, conflicts: columns, verdicts };
+    Trial { keyspace: KeyspaceId(keyspace), shadow: shadow(LWW_PLUGIN, FIRST_PLUGIN), resolved }
 }
 
-fn book(keyspaces: u32) -> Book {
-    let mut book = Book::default();
-    book.turn(&(1..=keyspaces).map(|id| (KeyspaceId(id), shadow(LWW_CODE, FIRST_CODE))).collect());
-    book
+fn new_log(keyspaces: u32) -> TrialLog {
+    let mut log = TrialLog::default();
+    log.set_shadows(&(1..=keyspaces).map(|id| (KeyspaceId(id), shadow(LWW_PLUGIN, FIRST_PLUGIN))).collect());
+    log
 }
 
-fn names(page: &Page) -> Vec<String> {
-    page.samples.iter().map(|sample| String::from_utf8(sample.key.partition_key.to_vec()).unwrap()).collect()
+fn names(report: &TrialReport) -> Vec<String> {
+    report.samples.iter().map(|sample| String::from_utf8(sample.key.partition_key.to_vec()).unwrap()).collect()
 }
 
 #[test]
 fn agreement_leaves_no_sample_and_a_failure_is_not_a_difference() {
-    let agrees = Trial { shadow: shadow(FIRST_CODE, LWW_CODE), ..trial(1, 3, 2) };
-    assert_eq!(agrees.run(&Rules::Work, &Tallies), Findings { conflicts: 3, ..Findings::default() });
-    let mut book = book(1);
-    for rules in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
+    let agrees = Trial { shadow: shadow(FIRST_PLUGIN, LWW_PLUGIN), ..trial(1, 3, 2) };
+    assert_eq!(agrees.run(&FakeResolver::Work, &Tallies), Findings { conflicts: 3, ..Findings::default() });
+    let mut log = new_log(1);
+    for rules in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing] {
         let findings = trial(1, 3, 2).run(&rules, &Tallies);
         assert_eq!((findings.conflicts, findings.differs, findings.samples.len()), (3, 0, 0), "{rules:?}");
-        book.note(&trial(1, 3, 2), findings, 1);
+        log.record(&trial(1, 3, 2), findings, 1);
     }
-    book.pass_over(&trial(1, 5, 2));
-    let page = book.of(KeyspaceId(1)).unwrap();
-    assert_eq!(page.figures, Figures { conflicts: 12, differs: 0, failures: 12, dropped: 5 });
-    assert!(page.failure.is_some());
+    log.record_dropped(&trial(1, 5, 2));
+    let report = log.of(KeyspaceId(1)).unwrap();
+    assert_eq!(report.stats, TrialStats { conflicts: 12, differs: 0, failures: 12, dropped: 5 });
+    assert!(report.failure.is_some());
 }
 
 #[test]
 fn the_newest_samples_stay_and_no_keyspace_pushes_out_the_others() {
-    let mut book = book(10);
-    let run = |book: &mut Book, trial: Trial| book.note(&trial, trial.run(&Rules::Work, &Tallies), 7);
-    run(&mut book, trial(1, 1, 2));
-    run(&mut book, trial(2, 40, 2));
-    let page = book.of(KeyspaceId(2)).unwrap();
-    assert_eq!((page.figures.differs, page.samples.len(), page.samples[0].at_ms), (40, SAMPLES_MAX, 7));
-    assert_eq!(names(page)[0], "k24");
+    let mut log = new_log(10);
+    let run = |log: &mut TrialLog, trial: Trial| log.record(&trial, trial.run(&FakeResolver::Work, &Tallies), 7);
+    run(&mut log, trial(1, 1, 2));
+    run(&mut log, trial(2, 40, 2));
+    let report = log.of(KeyspaceId(2)).unwrap();
+    assert_eq!((report.stats.differs, report.samples.len(), report.samples[0].at_ms), (40, SAMPLES_MAX, 7));
+    assert_eq!(names(report)[0], "k24");
     for keyspace in 3..=10 {
-        run(&mut book, trial(keyspace, 40, 2));
+        run(&mut log, trial(keyspace, 40, 2));
     }
-    assert_eq!(book.pages().map(|(_, page)| page.samples.len()).sum::<usize>(), SAMPLES_OF_ALL_MAX);
-    assert_eq!(names(book.of(KeyspaceId(1)).unwrap()), ["k0"]);
-    assert!(book.pages().all(|(_, page)| names(page).last().is_some_and(|last| last == "k39" || last == "k0")));
+    assert_eq!(log.reports().map(|(_, report)| report.samples.len()).sum::<usize>(), SAMPLES_OF_ALL_MAX);
+    assert_eq!(names(log.of(KeyspaceId(1)).unwrap()), ["k0"]);
+    assert!(log.reports().all(|(_, report)| names(report).last().is_some_and(|last| last == "k39" || last == "k0")));
 }
 
 #[test]
 fn a_truncated_sample_keeps_the_versions_on_which_the_plugins_disagree() {
-    let findings = trial(1, 1, 40).run(&Rules::Work, &Tallies);
+    let findings = trial(1, 1, 40).run(&FakeResolver::Work, &Tallies);
     let sample = &findings.samples[0];
     assert_eq!((sample.versions_all, sample.versions.len()), (40, SAMPLE_VERSIONS_MAX));
     assert!(sample.versions.iter().any(|version| version.active));
@@ -79,18 +81,18 @@ fn a_truncated_sample_keeps_the_versions_on_which_the_plugins_disagree() {
 
 #[test]
 fn a_report_belongs_to_one_pair_of_resolver_and_candidate() {
-    let mut book = book(2);
+    let mut log = new_log(2);
     let late = trial(1, 1, 2);
-    book.note(&late, late.run(&Rules::Work, &Tallies), 1);
-    book.turn(&[(KeyspaceId(1), Shadow { runs: false, ..shadow(LWW_CODE, FIRST_CODE) })].into());
-    let page = book.of(KeyspaceId(1)).unwrap();
-    assert!(page.figures.differs == 1 && !page.shadow.runs, "a quarantine keeps the report");
-    assert!(book.of(KeyspaceId(2)).is_none());
-    book.turn(&[(KeyspaceId(1), shadow(FIRST_CODE, LWW_CODE))].into());
-    book.note(&late, late.run(&Rules::Work, &Tallies), 1);
-    book.pass_over(&late);
-    let page = book.of(KeyspaceId(1)).unwrap();
-    assert_eq!(page.figures, Figures::default(), "trials of the previous candidate are ignored");
+    log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
+    log.set_shadows(&[(KeyspaceId(1), Shadow { runs: false, ..shadow(LWW_PLUGIN, FIRST_PLUGIN) })].into());
+    let report = log.of(KeyspaceId(1)).unwrap();
+    assert!(report.stats.differs == 1 && !report.shadow.runs, "a quarantine keeps the report");
+    assert!(log.of(KeyspaceId(2)).is_none());
+    log.set_shadows(&[(KeyspaceId(1), shadow(FIRST_PLUGIN, LWW_PLUGIN))].into());
+    log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
+    log.record_dropped(&late);
+    let report = log.of(KeyspaceId(1)).unwrap();
+    assert_eq!(report.stats, TrialStats::default(), "trials of the previous candidate are ignored");
 }
 
 #[test]
@@ -98,13 +100,13 @@ fn merges_differ_only_if_clients_would_read_different_values() {
     let key = Key { keyspace: UNIONS, ..key("cart") };
     let versions = [version(1, 1, Hlc(1), Some("a")), version(2, 1, Hlc(2), None), version(3, 1, Hlc(3), Some("ab"))];
     let siblings = replica::siblings(&key, &versions);
-    let shadows: Shadows = [(UNIONS, shadow(LWW_CODE, UNION_CODE))].into();
-    let run = |merged: Merged, rules: Rules| {
-        Trial::by_value(&shadows, LWW_CODE, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
+    let shadows: Shadows = [(UNIONS, shadow(LWW_PLUGIN, UNION_PLUGIN))].into();
+    let run = |merged: Merged, rules: FakeResolver| {
+        Trial::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
     // The candidate returns "aab".
-    assert_eq!(run(Merged::Value("aab".into()), Rules::Work), Findings { conflicts: 1, ..Findings::default() });
-    let findings = run(Merged::Kept(vec![0, 1]), Rules::Work);
+    assert_eq!(run(Merged::Value("aab".into()), FakeResolver::Work), Findings { conflicts: 1, ..Findings::default() });
+    let findings = run(Merged::Kept(vec![0, 1]), FakeResolver::Work);
     let sample = &findings.samples[0];
     assert_eq!((findings.differs, &sample.key, &sample.active), (1, &key, &None));
     assert_eq!(sample.candidate, Some(SampleValue { bytes: 3, head: "aab".into() }));
@@ -112,14 +114,14 @@ fn merges_differ_only_if_clients_would_read_different_values() {
         sample.versions.iter().map(|v| (v.active, v.candidate)).collect::<Vec<_>>(),
         [(true, false), (true, false), (false, false)]
     );
-    let long = run(Merged::Value(vec![b'x'; 1_000].into()), Rules::Work);
+    let long = run(Merged::Value(vec![b'x'; 1_000].into()), FakeResolver::Work);
     let value = long.samples[0].active.clone().unwrap();
     assert_eq!((value.bytes, value.head.len()), (1_000, SAMPLE_BYTES_MAX));
-    for rules in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
+    for rules in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing] {
         let findings = run(Merged::Kept(vec![0]), rules);
         assert!(findings.failure.is_some() && findings.differs == 0, "{rules:?}");
     }
-    let other = Trial::by_value(&shadows, FIRST_CODE, &key, &siblings, &Merged::Kept(vec![0]));
+    let other = Trial::by_value(&shadows, FIRST_PLUGIN, &key, &siblings, &Merged::Kept(vec![0]));
     assert_eq!(other, None, "the shadow belongs to another resolver");
 }
 
@@ -131,10 +133,10 @@ fn a_trial_reports_its_size_and_its_number_of_conflicts() {
 
 #[test]
 fn another_version_of_a_data_type_must_lead_to_the_same_answers() {
-    let shadows = Shadows::from([(TALLIES, shadow(FIRST_CODE, TALLY_CODE))]);
+    let shadows = Shadows::from([(TALLIES, shadow(FIRST_PLUGIN, TALLY_PLUGIN))]);
     let run = |called: Called| {
         let key = Key { keyspace: TALLIES, ..key("k") };
-        Trial::by_type(&shadows, FIRST_CODE, &key, || called).unwrap().run(&Rules::Work, &Tallies)
+        Trial::by_type(&shadows, FIRST_PLUGIN, &key, || called).unwrap().run(&FakeResolver::Work, &Tallies)
     };
     let at = (Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 7 }, Hlc(7));
     let operation = |text: &'static str, made: &'static str| {

@@ -2,7 +2,7 @@
 //!
 //! The two versions may encode their states differently. So a trial compares the answers to queries, never the states.
 
-use super::{Findings, Sample, SampleValue, Settled, Trial, beside};
+use super::{Findings, Resolved, Sample, SampleValue, Trial, shadow_for};
 use crate::cluster::Shadows;
 use crate::model::id::{Dot, Key};
 use crate::model::time::Hlc;
@@ -58,9 +58,9 @@ impl Trial {
         key: &Key,
         called: impl FnOnce() -> Called,
     ) -> Option<Self> {
-        let shadow = beside(shadows, key.keyspace, active)?;
-        let settled = Settled::DataType { key: key.clone(), called: called() };
-        Some(Self { keyspace: key.keyspace, shadow, settled })
+        let shadow = shadow_for(shadows, key.keyspace, active)?;
+        let resolved = Resolved::DataType { key: key.clone(), called: called() };
+        Some(Self { keyspace: key.keyspace, shadow, resolved })
     }
 
     pub(super) fn run_by_type(
@@ -71,7 +71,7 @@ impl Trial {
     ) -> Result<Findings, ResolveError> {
         let (active, candidate) = (self.shadow.active, self.shadow.candidate);
         let failed = |error: TypeError| match error {
-            TypeError::NoRoom(reason) => ResolveError::NoRoom(reason),
+            TypeError::NoSpace(reason) => ResolveError::NoSpace(reason),
             error => ResolveError::Failed(error.to_string()),
         };
         let (ours, theirs) = match called {

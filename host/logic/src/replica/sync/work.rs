@@ -29,27 +29,27 @@ const READ_BYTES_MAX: usize = 256 << 20;
 /// Runs one read of a session. `bytes_max` limits the result, but one record or one bucket's sketch is always included.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
-    let look = |range, nonce, whole| Look { ports, range, nonce, whole };
+    let scan = |range, nonce, whole| Scan { ports, range, nonce, whole };
     // A node that fetches a moving partition must not mistake a damaged record for an absent record.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
-        Work::Sums(range) => Ok(Found::Sums(ports.digests.sums(*range))),
-        Work::Sketch { range, nonce, buckets } => sketch(look(range, *nonce, false), buckets, bytes_max),
-        Work::List { range, nonce, sketches } => list(look(range, *nonce, moves(range)), sketches, bytes_max),
+        Work::Digests(range) => Ok(Found::Digests(ports.digests.bucket_digests(*range))),
+        Work::Sketch { range, nonce, buckets } => sketch(scan(range, *nonce, false), buckets, bytes_max),
+        Work::List { range, nonce, sketches } => list(scan(range, *nonce, moves(range)), sketches, bytes_max),
         Work::Differ { range, nonce, lists, after } => {
-            differ(look(range, *nonce, false), lists, after.as_ref(), bytes_max)
+            differ(scan(range, *nonce, false), lists, after.as_ref(), bytes_max)
         }
         Work::Fetch { range, nonce, sent, wants, after } => {
-            fetch(look(range, *nonce, moves(range)), sent, (wants, after), bytes_max)
+            fetch(scan(range, *nonce, moves(range)), sent, (wants, after), bytes_max)
         }
-        Work::Page { range, buckets, after, whole } => page(look(range, 0, *whole), buckets, after, bytes_max),
+        Work::Page { range, buckets, after, whole } => page(scan(range, 0, *whole), buckets, after, bytes_max),
     };
     done.unwrap_or(Found::Failed)
 }
 
 /// The parameters of a scan over the records of a range.
 #[derive(Clone, Copy)]
-struct Look<'a> {
+struct Scan<'a> {
     ports: Ports<'a>,
     range: &'a Range,
     nonce: u64,
@@ -81,7 +81,7 @@ impl Seen<'_> {
     }
 }
 
-impl Look<'_> {
+impl Scan<'_> {
     /// Visits the records of a bucket that have a version of the range's age. Skips damaged records.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
@@ -129,30 +129,31 @@ impl Look<'_> {
     /// slices. Also returns the bytes read.
     fn sketch(self, bucket: u16, bits: Option<u8>) -> Result<(Sketch, usize), StoreError> {
         let (mut keys, mut read) = (0usize, 0);
-        let mut sums = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
+        let mut digests = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
         self.bucket(bucket, |seen| {
             keys += 1;
             read += seen.bytes;
-            let sum = &mut sums[usize::from(seen.slice(SLICE_BITS_MAX))];
-            *sum = sum.wrapping_add(seen.print);
+            let digest = &mut digests[usize::from(seen.slice(SLICE_BITS_MAX))];
+            *digest = digest.wrapping_add(seen.print);
             ControlFlow::Continue(())
         })?;
         let suits = (keys / SLICE_KEYS).max(1).next_power_of_two().trailing_zeros() as u8;
         let bits = bits.unwrap_or(suits).min(SLICE_BITS_MAX);
         let each = 1 << (SLICE_BITS_MAX - bits);
-        let sums = sums.chunks(each).map(|part| part.iter().fold(0u64, |all, sum| all.wrapping_add(*sum))).collect();
-        Ok((Sketch { bucket, bits, sums }, read))
+        let digests =
+            digests.chunks(each).map(|part| part.iter().fold(0u64, |all, digest| all.wrapping_add(*digest))).collect();
+        Ok((Sketch { bucket, bits, digests }, read))
     }
 }
 
-fn sketch(look: Look<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, StoreError> {
+fn sketch(scan: Scan<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut sketches, mut bytes, mut read) = (Vec::new(), 0, 0);
     for &bucket in buckets {
         if read >= READ_BYTES_MAX {
             break;
         }
-        let (sketch, its) = look.sketch(bucket, None)?;
-        bytes += 4 + 8 * sketch.sums.len();
+        let (sketch, its) = scan.sketch(bucket, None)?;
+        bytes += 4 + 8 * sketch.digests.len();
         if bytes > bytes_max && !sketches.is_empty() {
             break;
         }
@@ -162,19 +163,20 @@ fn sketch(look: Look<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, St
     Ok(Found::Sketches(sketches))
 }
 
-fn list(look: Look<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, StoreError> {
+fn list(scan: Scan<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut lists, mut bytes, mut read, mut covered) = (Vec::new(), 0, 0, 0);
     for theirs in sketches {
-        if theirs.bits > SLICE_BITS_MAX || theirs.sums.len() != 1 << theirs.bits {
+        if theirs.bits > SLICE_BITS_MAX || theirs.digests.len() != 1 << theirs.bits {
             return Ok(Found::Failed);
         }
         if bytes >= bytes_max || read >= READ_BYTES_MAX {
             break;
         }
         covered += 1;
-        let (mine, its) = look.sketch(theirs.bucket, Some(theirs.bits))?;
+        let (mine, its) = scan.sketch(theirs.bucket, Some(theirs.bits))?;
         read += its;
-        let differ = (0u16..).zip(mine.sums.iter().zip(&theirs.sums)).filter(|(_, (mine, theirs))| mine != theirs);
+        let differ =
+            (0u16..).zip(mine.digests.iter().zip(&theirs.digests)).filter(|(_, (mine, theirs))| mine != theirs);
         let mut differ: Vec<u16> = differ.map(|(slice, _)| slice).collect();
         let fit = (bytes_max / (8 * SLICE_KEYS)).max(1);
         let mut more = differ.len() > fit;
@@ -183,7 +185,7 @@ fn list(look: Look<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, 
             continue;
         }
         let mut by_slice: BTreeMap<u16, Vec<u64>> = differ.iter().map(|slice| (*slice, Vec::new())).collect();
-        look.bucket(theirs.bucket, |seen| {
+        scan.bucket(theirs.bucket, |seen| {
             match by_slice.get_mut(&seen.slice(theirs.bits)) {
                 Some(prints) if prints.len() < SLICE_PRINTS_MAX => prints.push(seen.print),
                 Some(_) => more = true,
@@ -207,7 +209,7 @@ fn list(look: Look<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, 
     Ok(Found::Lists { lists, covered })
 }
 
-fn differ(look: Look<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usize) -> Result<Found, StoreError> {
+fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usize) -> Result<Found, StoreError> {
     let (mut records, mut wants, mut bytes, mut more, mut next) = (Vec::new(), Vec::new(), 0, false, Bytes::new());
     let gives = after.is_some();
     for (i, list) in lists.iter().enumerate() {
@@ -217,7 +219,7 @@ fn differ(look: Look<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
         let listed: BTreeSet<u64> = list.prints.iter().copied().collect();
         let mut theirs = if gives { BTreeSet::new() } else { listed.clone() };
         let after = after.filter(|_| i == 0).map_or(&[][..], |after| after);
-        look.span(list.bucket..=list.bucket, after, |seen| {
+        scan.span(list.bucket..=list.bucket, after, |seen| {
             if list.slices.binary_search(&seen.slice(list.bits)).is_err() {
                 return ControlFlow::Continue(());
             }
@@ -244,7 +246,7 @@ fn differ(look: Look<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
 }
 
 fn fetch(
-    look: Look<'_>,
+    scan: Scan<'_>,
     sent: &[(Key, u64)],
     (wants, after): (&[Prints], &Bytes),
     bytes_max: usize,
@@ -257,7 +259,7 @@ fn fetch(
             more = true;
             break;
         }
-        if let ReadOutcome::Record(record) = find(look.ports, key, Want::Record)
+        if let ReadOutcome::Record(record) = find(scan.ports, key, Want::Record)
             && record.digest() != *digest
         {
             bytes += record_bytes(key, &record);
@@ -270,7 +272,7 @@ fn fetch(
             break;
         }
         let after = if i == 0 { &after[..] } else { &[] };
-        look.span(want.bucket..=want.bucket, after, |seen| {
+        scan.span(want.bucket..=want.bucket, after, |seen| {
             let key = Key::from_engine_key(seen.engine_key).filter(|_| want.prints.binary_search(&seen.print).is_ok());
             let Some(key) = key.filter(|key| !answered.contains(key)) else { return ControlFlow::Continue(()) };
             if bytes >= bytes_max {
@@ -286,13 +288,13 @@ fn fetch(
     Ok(Found::Records { records, more, next })
 }
 
-fn page(look: Look<'_>, buckets: &[u16], after: &[u8], bytes_max: usize) -> Result<Found, StoreError> {
+fn page(scan: Scan<'_>, buckets: &[u16], after: &[u8], bytes_max: usize) -> Result<Found, StoreError> {
     let (mut records, mut bytes, mut more, mut next) = (Vec::new(), 0, false, Bytes::new());
     // Read consecutive buckets in one scan. A bucket has few records, and starting a scan costs as much as reading
     // many.
     for neighbours in buckets.chunk_by(|a, b| a.checked_add(1) == Some(*b)) {
         let (Some(first), Some(last)) = (neighbours.first(), neighbours.last()) else { continue };
-        look.span(*first..=*last, after, |seen| {
+        scan.span(*first..=*last, after, |seen| {
             if bytes >= bytes_max {
                 more = true;
                 return ControlFlow::Break(());

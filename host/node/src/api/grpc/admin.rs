@@ -22,9 +22,9 @@ use keyspaces::keyspace_response;
 use keyspaces::named;
 use keyspaces::new_keyspace;
 use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
-use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, State, Tables};
+use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Owners, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
-use mks_logic::node::SyncFigures;
+use mks_logic::node::SyncStats;
 use mks_logic::protocol::job::HintCount;
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::alter_plugin_request::Change;
@@ -97,9 +97,9 @@ impl AdminService {
     fn members(&self) -> Vec<MemberStatus> {
         let (state, view, log) = (self.state(), self.handle.view.load(), self.handle.epoch_log.status());
         let member = |(node, member): (&NodeId, &mks_logic::cluster::Member)| {
-            let ours = *node == self.handle.node;
+            let is_me = *node == self.handle.node;
             let peer = view.peers.iter().find(|peer| peer.node == *node);
-            let owed = peer.map_or_else(HintCount::default, |peer| peer.owed);
+            let hints = peer.map_or_else(HintCount::default, |peer| peer.pending);
             MemberStatus {
                 node: node.0,
                 incarnation: member.incarnation.0,
@@ -108,18 +108,18 @@ impl AdminService {
                 http_address: member.addresses.http.clone(),
                 zone: member.zone.clone(),
                 weight: member.weight,
-                alive: ours || peer.is_some_and(|peer| peer.alive),
-                linked: ours || peer.is_some_and(|peer| peer.linked),
+                alive: is_me || peer.is_some_and(|peer| peer.alive),
+                linked: is_me || peer.is_some_and(|peer| peer.linked),
                 clock_offset_ms: peer.map_or(0, |peer| peer.clock_offset_ms),
                 leader: log.leader == Some(*node),
                 voter: log.voters.contains(node),
                 partitions: state.ring.as_ref().map_or(0, |ring| owned(ring, *node)),
-                hints: owed.count,
-                hint_bytes: owed.bytes,
-                hints_since_ms: owed.oldest.ms(),
-                hints_counted: owed.counted,
+                hints: hints.count,
+                hint_bytes: hints.bytes,
+                hints_since_ms: hints.oldest.ms(),
+                hints_counted: hints.counted,
                 needs_sync: peer.map_or(0, |peer| peer.needs_sync),
-                standing: members::standing(member.standing).into(),
+                standing: members::member_state(member.state).into(),
                 partitions_next: state.change.as_ref().map(|change| owned(&change.next, *node)),
             }
         };
@@ -137,7 +137,7 @@ impl AdminService {
     }
 
     /// Starts a repair, and returns the anti-entropy statistics from before its start.
-    async fn start_repair(&self, request: RepairRequest) -> Result<SyncFigures, Fault> {
+    async fn start_repair(&self, request: RepairRequest) -> Result<SyncStats, Fault> {
         let partition = self.partition(request.partition)?;
         self.handle.repair(partition).await.ok_or_else(too_many)
     }
@@ -155,11 +155,11 @@ impl AdminService {
                 let (key, _) = checker.key(Action::LOCATE, Some(key))?;
                 let partition = key.place(state.partition_bits).partition;
                 let number = u32::from(partition.0);
-                (vec![range(partition, state.tables(partition, key.keyspace))], Some(number))
+                (vec![range(partition, state.owners_of(partition, key.keyspace))], Some(number))
             }
         };
         let change = state.change.as_ref().map(|change| change.id);
-        let (epoch, partitions, due) = (state.epoch.0, ring.partitions() as u32, state.is_unsettled());
+        let (epoch, partitions, due) = (state.epoch.0, ring.partitions() as u32, state.has_pending_requests());
         Ok(RingResponse { epoch, partitions, ranges, partition, change, due })
     }
 }
@@ -172,15 +172,15 @@ fn too_many() -> Fault {
 }
 
 /// Streams the progress of a repair, relative to the statistics `before`, until no comparison is pending.
-fn progress(handle: Handle, before: SyncFigures) -> BoxStream<'static, Result<RepairProgress, Status>> {
-    let next = |going_on: Option<(Handle, SyncFigures)>| async move {
-        let (handle, before) = going_on?;
+fn progress(handle: Handle, before: SyncStats) -> BoxStream<'static, Result<RepairProgress, Status>> {
+    let next = |state: Option<(Handle, SyncStats)>| async move {
+        let (handle, before) = state?;
         tokio::time::sleep(PROGRESS_PERIOD).await;
         let now = handle.view.load().sync;
         let progress = RepairProgress {
             left: now.demanded,
             clean: now.clean - before.clean,
-            mended: now.mended - before.mended,
+            mended: now.repaired - before.repaired,
             failed: now.given_up - before.given_up,
             plugin_drift: now.plugin_drift - before.plugin_drift,
             bytes: now.bytes - before.bytes,
@@ -262,7 +262,7 @@ impl Admin for AdminService {
             let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
             keyspace_response(*id, (keyspace, wanted), state.epoch.0)
         };
-        let (caller, latest) = (Caller::of(&request)?, self.agreed());
+        let (caller, latest) = (Caller::of(&request)?, self.committed_state());
         let permit = caller.permit(&latest);
         let visible = state.keyspaces.iter().filter(|(_, keyspace)| permit.shows_keyspace(&keyspace.name));
         Ok(Response::new(ListKeyspacesResponse { keyspaces: visible.map(response).collect() }))
@@ -351,15 +351,15 @@ fn owned(ring: &Ring, node: NodeId) -> u32 {
     ring.owned_by(node, RING_WIDTH_MAX) as u32
 }
 
-fn range(partition: PartitionId, tables: Tables<'_>) -> RingRange {
+fn range(partition: PartitionId, owners: Owners<'_>) -> RingRange {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     let number = u32::from(partition.0);
     RingRange {
         first: number,
         last: number,
-        owners: ids(tables.old),
-        next: tables.next.map_or_else(Vec::new, ids),
-        cut_over: tables.next.is_some_and(|next| next == tables.read),
+        owners: ids(owners.old),
+        next: owners.next.map_or_else(Vec::new, ids),
+        cut_over: owners.next.is_some_and(|next| next == owners.read),
     }
 }
 
@@ -368,7 +368,7 @@ fn ranges(state: &State, ring: &Ring) -> Vec<RingRange> {
     let mut ranges: Vec<RingRange> = Vec::new();
     for (partition, _) in ring.iter() {
         let all = Copies { n: RING_WIDTH_MAX, ..Copies::default() };
-        let next = range(partition, state.tables_of(partition, (all, all)));
+        let next = range(partition, state.owners_for(partition, (all, all)));
         let same =
             |last: &RingRange| (&last.owners, &last.next, last.cut_over) == (&next.owners, &next.next, next.cut_over);
         match ranges.last_mut() {

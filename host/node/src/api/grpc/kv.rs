@@ -3,14 +3,14 @@
 
 use super::session::Session;
 use crate::format::fault::{Fault, Reason};
-use crate::format::token::Seals;
+use crate::format::token::TokenSigner;
 use crate::net::{Pool, Refused, Stopping, Unread};
 use crate::observe::metrics::Surface;
 use crate::observe::trace::Span;
 use crate::security::Caller;
 use crate::service::convert::{self, Checker, timeout_of};
 use crate::service::handle::Handle;
-use crate::service::scan::{self, Step};
+use crate::service::scan::{self, ScanChunk};
 use crate::service::stream::Reader;
 use crate::service::watch;
 use futures_util::StreamExt as _;
@@ -41,7 +41,7 @@ impl KvService {
     /// The tracker of unread responses on the call's connection.
     fn unread<M>(&self, request: &Request<M>) -> Arc<Unread> {
         let known = request.extensions().get::<Arc<Unread>>().cloned();
-        known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.intake)))
+        known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.buffer_budget)))
     }
 
     fn reader<M>(&self, request: &Request<M>) -> Result<Reader, Fault> {
@@ -49,11 +49,11 @@ impl KvService {
     }
 
     /// Validates a message, sends it to the event loop, and waits for the reply.
-    async fn ask<M>(
+    async fn execute<M>(
         &self,
         request: Request<M>,
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
-    ) -> Result<(Reply, Seals), Fault> {
+    ) -> Result<(Reply, TokenSigner), Fault> {
         let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
         // gRPC clients with a retry policy add this header from the second attempt on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
@@ -65,12 +65,12 @@ impl KvService {
         let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
         request.retried |= retried;
         request.connection = unread.connection(handle.node);
-        let seals = handle.seals(&request);
+        let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
         // Only check that memory is available. The response body is charged right after this, before the task yields.
         drop(unread.hold(&reply)?);
-        Ok((reply, seals))
+        Ok((reply, signer))
     }
 
     /// Validates a message, and counts it if it is malformed.
@@ -97,13 +97,13 @@ impl Kv for KvService {
     type WatchStream = BoxStream<'static, Result<WatchResponse, Status>>;
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<WriteResponse>, Status> {
-        let (reply, seals) = self.ask(request, |checker, message| checker.put(message)).await?;
-        Ok(Response::new(convert::written(reply, &seals)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.put(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        let (reply, seals) = self.ask(request, |checker, message| checker.get(message)).await?;
-        match convert::found(reply, &seals) {
+        let (reply, signer) = self.execute(request, |checker, message| checker.get(message)).await?;
+        match convert::found(reply, &signer) {
             // Return a large context in a normal response: error details travel in headers, which clients limit to a
             // few KiB.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
@@ -114,40 +114,40 @@ impl Kv for KvService {
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
-        let (reply, seals) = self.ask(request, |checker, message| checker.delete(message)).await?;
-        Ok(Response::new(convert::written(reply, &seals)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.delete(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
     }
 
     async fn batch(&self, request: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
-        let (reply, seals) = self.ask(request, |checker, message| checker.batch(message)).await?;
-        Ok(Response::new(convert::batch(reply, &seals)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.batch(message)).await?;
+        Ok(Response::new(convert::batch(reply, &signer)?))
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let (reply, _) = self.ask(request, |checker, message| checker.apply(message)).await?;
+        let (reply, _) = self.execute(request, |checker, message| checker.apply(message)).await?;
         Ok(Response::new(convert::applied(reply)?))
     }
 
     async fn view(&self, request: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
-        let (reply, _) = self.ask(request, |checker, message| checker.view(message)).await?;
+        let (reply, _) = self.execute(request, |checker, message| checker.view(message)).await?;
         Ok(Response::new(convert::viewed(reply)?))
     }
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let (reply, seals) = self.ask(request, |checker, message| checker.range(message)).await?;
-        Ok(Response::new(convert::ranged(reply, &seals)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.range(message)).await?;
+        Ok(Response::new(convert::ranged(reply, &signer)?))
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
         let reader = self.reader(&request)?;
-        let walk = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
-        let partitions = walk.partitions.len() as u32;
-        let steps = scan::start(&self.handle, reader, walk)?;
-        let response = move |(Step { found, count, next, partitions_left, .. }, seals)| {
-            let items = convert::items(found, &seals);
+        let plan = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
+        let partitions = plan.partitions.len() as u32;
+        let chunks = scan::start(&self.handle, reader, plan)?;
+        let response = move |(ScanChunk { found, count, next, partitions_left, .. }, signer)| {
+            let items = convert::items(found, &signer);
             ScanResponse { items, count, next, partitions, partitions_left }
         };
-        Ok(streamed(steps.map(move |step| step.map(response).map_err(Status::from)).boxed()))
+        Ok(streamed(chunks.map(move |chunk| chunk.map(response).map_err(Status::from)).boxed()))
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

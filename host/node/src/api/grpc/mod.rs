@@ -56,7 +56,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
         .add_service(reflection().build_v1().context("descriptors for reflection")?)
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
 
-    let shared = (handle.metrics.clone(), handle.intake.clone(), handle.security.clone());
+    let shared = (handle.metrics.clone(), handle.buffer_budget.clone(), handle.security.clone());
     let serving = serve_routes(listener, routes, limits, Surface::Grpc, shared, stopping);
     let life = async {
         tokio::select! {

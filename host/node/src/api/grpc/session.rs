@@ -8,9 +8,9 @@
 //! client does not read. Replies that arrive meanwhile count against the memory limit for [`Unread`] responses.
 
 use crate::format::fault::{Fault, Reason};
-use crate::format::token::Seals;
-use crate::net::{Held, Refused, Stopping, Unread};
-use crate::observe::metrics::{Open, Surface};
+use crate::format::token::TokenSigner;
+use crate::net::{Refused, Reservation, Stopping, Unread};
+use crate::observe::metrics::{GaugeGuard, Surface};
 use crate::security::Caller;
 use crate::service::call::{Call, SessionReply, Waiter};
 use crate::service::convert::{self, Checker};
@@ -40,7 +40,7 @@ const SMALL_RESULT_BYTES: usize = 64;
 /// The initial estimate of a result's size. With this estimate, an idle node has memory for the whole window.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The most request messages that one poll reads before it yields to other sessions.
-const FRAMES_PER_TURN: usize = 64;
+const FRAMES_PER_POLL: usize = 64;
 
 type Inbound = Streaming<SessionRequest>;
 
@@ -59,18 +59,18 @@ pub(super) struct Session<I = Inbound> {
     /// Operations of the latest request message that have not started, because the window is full.
     waiting: std::vec::IntoIter<SessionOperation>,
     /// The number of operations that the event loop has not answered yet.
-    under_way: usize,
+    in_flight: usize,
     sender: mpsc::UnboundedSender<SessionReply>,
     replies: mpsc::UnboundedReceiver<SessionReply>,
     /// A buffer for receiving replies, kept to reuse its allocation.
     taken: Vec<SessionReply>,
     /// Results that are ready to send, each with its memory reservation.
-    ready: VecDeque<(SessionResult, Option<Held>)>,
+    ready: VecDeque<(SessionResult, Option<Reservation>)>,
     /// Tracks the unread responses of the whole connection, including its other calls.
     unread: Arc<Unread>,
     /// A decaying maximum of the recent result sizes.
     result_bytes: usize,
-    _open: Open,
+    _open: GaugeGuard,
 }
 
 impl<I> Session<I> {
@@ -93,7 +93,7 @@ impl<I> Session<I> {
             stopping: Some(Box::pin(stopping.wait())),
             welcomed: false,
             waiting: Vec::new().into_iter(),
-            under_way: 0,
+            in_flight: 0,
             sender,
             replies,
             taken: Vec::new(),
@@ -106,9 +106,9 @@ impl<I> Session<I> {
 
     /// Whether another operation may start. The operations in flight and the unsent results must fit into the window.
     /// The window shrinks if recent results were large, so that the next ones fit into the available memory.
-    fn has_room(&self) -> bool {
-        let room = (self.unread.room() / self.result_bytes).clamp(1, SESSION_WINDOW);
-        self.under_way + self.ready.len() < room
+    fn has_capacity(&self) -> bool {
+        let window = (self.unread.available() / self.result_bytes).clamp(1, SESSION_WINDOW);
+        self.in_flight + self.ready.len() < window
     }
 
     /// Moves the event loop's replies into `ready`.
@@ -118,12 +118,12 @@ impl<I> Session<I> {
             return;
         }
         if let Poll::Ready(count) = self.replies.poll_recv_many(cx, &mut self.taken, limit) {
-            self.under_way -= count;
-            for SessionReply { id, seals, reply } in self.taken.drain(..) {
+            self.in_flight -= count;
+            for SessionReply { id, signer, reply } in self.taken.drain(..) {
                 self.ready.push_back(match reply {
                     Ok((reply, held)) => {
                         self.caller.charge(&reply);
-                        (convert::session_result(id, &seals, reply), Some(held))
+                        (convert::session_result(id, &signer, reply), Some(held))
                     }
                     Err(fault) => (convert::session_fault(id, fault), None),
                 });
@@ -138,15 +138,15 @@ impl<I> Session<I> {
         }
         let (state, latest) = (self.handle.state.load_full(), self.caller.state());
         let permit = self.caller.permit(&latest);
-        while self.has_room() {
+        while self.has_capacity() {
             let Some(SessionOperation { id, operation }) = self.waiting.next() else { break };
             match Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit)).session(operation) {
                 Ok(mut request) => {
-                    self.under_way += 1;
+                    self.in_flight += 1;
                     request.connection = self.unread.connection(self.handle.node);
-                    let seals = Seals::of(&self.handle.tokens, &state, &request);
+                    let signer = TokenSigner::of(&self.handle.tokens, &state, &request);
                     let (unread, replies) = (Arc::clone(&self.unread), self.sender.clone());
-                    let waiter = Waiter::Session { id, seals, unread, replies };
+                    let waiter = Waiter::Session { id, signer, unread, replies };
                     self.handle.submit(Call { request, waiter, trace: None });
                 }
                 Err(fault) => {
@@ -215,9 +215,9 @@ fn result_bytes(result: &SessionResult) -> usize {
 impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Session<I> {
     /// Reads request messages and starts their operations, until the window is full or no message is available.
     fn read(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..FRAMES_PER_TURN {
+        for _ in 0..FRAMES_PER_POLL {
             self.start_waiting();
-            if self.waiting.len() > 0 || self.ready.len() >= RESULTS_MAX || !self.has_room() {
+            if self.waiting.len() > 0 || self.ready.len() >= RESULTS_MAX || !self.has_capacity() {
                 return;
             }
             let Some(inbound) = &mut self.inbound else { return };
@@ -258,7 +258,7 @@ impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Stream for Sessio
         if !self.ready.is_empty() {
             return Poll::Ready(Some(Ok(self.response())));
         }
-        if self.inbound.is_some() || self.under_way > 0 {
+        if self.inbound.is_some() || self.in_flight > 0 {
             return Poll::Pending;
         }
         if let Some(status) = self.broken.take() {

@@ -38,7 +38,7 @@ pub(super) struct Refusal {
     message: String,
     /// For a quorum error: the numbers of acknowledgements, required acknowledgements, owners and hints.
     tally: Option<[u8; 4]>,
-    passes: bool,
+    is_transient: bool,
     blames_input: bool,
     /// The context token of a key that was not found.
     context: Bytes,
@@ -53,7 +53,7 @@ impl Refusal {
             reason,
             message: message.into(),
             tally: None,
-            passes: false,
+            is_transient: false,
             blames_input: true,
             context: Bytes::new(),
             session: Bytes::new(),
@@ -61,8 +61,8 @@ impl Refusal {
     }
 
     /// Marks the error as transient and not caused by the client, so a retry may succeed.
-    pub(super) fn passing(self) -> Self {
-        Self { passes: true, blames_input: false, ..self }
+    pub(super) fn transient(self) -> Self {
+        Self { is_transient: true, blames_input: false, ..self }
     }
 
     /// Builds the response, and counts the request as malformed if the client's input caused the error.
@@ -88,7 +88,7 @@ impl From<Fault> for Refusal {
             reason: fault.reason.word(),
             message: fault.message,
             tally: (fault.needed > 0).then_some([fault.acks, fault.needed, fault.owners, fault.hints]),
-            passes: fault.reason.passes(),
+            is_transient: fault.reason.is_transient(),
             blames_input: fault.reason.blames_input(),
             context: fault.context,
             session: fault.session,
@@ -109,7 +109,7 @@ impl IntoResponse for Refusal {
             error["context"] = context_text::to_text(&self.context).into();
         }
         let mut response = (self.status, Json(json!({ "error": error }))).into_response();
-        if self.passes {
+        if self.is_transient {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S);
         }
         if self.status == StatusCode::UNAUTHORIZED {

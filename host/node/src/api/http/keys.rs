@@ -153,12 +153,12 @@ pub(super) async fn set_text(
 
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
     let request = check(handle, caller, |checker| checker.get(request))?;
-    let seals = handle.seals(&request);
+    let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
     // Only check that memory is available. The response body is charged right after this, before the task yields.
-    drop(Unread::new(handle.intake.clone()).hold(&reply)?);
-    Ok(convert::found(reply, &seals)?)
+    drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
+    Ok(convert::found(reply, &signer)?)
 }
 
 async fn write(
@@ -167,8 +167,8 @@ async fn write(
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Refusal> {
     let request = check(handle, caller, make)?;
-    let seals = handle.seals(&request);
-    Ok(convert::written(handle.call(request).await, &seals)?)
+    let signer = handle.signer(&request);
+    Ok(convert::written(handle.call(request).await, &signer)?)
 }
 
 /// Reads a whole body, and rejects it as soon as it exceeds `max`. If the announced length is too large, nothing is
@@ -180,7 +180,7 @@ pub(super) async fn read_body(handle: &Handle, body: Body, max: usize) -> Result
         return Err(too_large(announced).into());
     }
     let collect = async {
-        let mut share = Share::new(handle.intake.clone());
+        let mut share = Share::new(handle.buffer_budget.clone());
         let mut chunks = body.into_data_stream();
         let mut all = BytesMut::new();
         let mut first = Bytes::new();
@@ -298,8 +298,8 @@ fn siblings(found: GetResponse) -> Response {
 
 /// The response to a write. The timestamp is a string, because many JSON parsers lose precision above 2^53.
 fn written_json(written: WriteResponse) -> Response {
-    let stamp = written.written.to_string();
-    let json = json!({ "written": stamp, "acks": written.acks, "hints": written.hints });
+    let timestamp = written.written.to_string();
+    let json = json!({ "written": timestamp, "acks": written.acks, "hints": written.hints });
     with_tokens(&written, Json(json))
 }
 

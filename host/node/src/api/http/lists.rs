@@ -6,11 +6,11 @@ use super::params::{Params, keyspace_of, range_of, token_of};
 use super::{Called, events};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, json as item_json, token_text};
-use crate::format::token::Seals;
+use crate::format::token::TokenSigner;
 use crate::net::{Pool, Stopping, Unread};
 use crate::service::convert::{self, check};
 use crate::service::handle::Handle;
-use crate::service::scan::Step;
+use crate::service::scan::ScanChunk;
 use crate::service::stream::Reader;
 use axum::body::Body;
 use axum::extract::State;
@@ -37,11 +37,11 @@ pub(super) async fn range(
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let request = check(&handle, &caller, |checker| checker.range(request))?;
-        let seals = handle.seals(&request);
+        let signer = handle.signer(&request);
         let reply = handle.call(request).await;
         caller.charge(&reply);
-        drop(Unread::new(handle.intake.clone()).hold(&reply)?);
-        let page = convert::ranged(reply, &seals)?;
+        drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
+        let page = convert::ranged(reply, &signer)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
         Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
     };
@@ -64,13 +64,13 @@ pub(super) async fn scan(
         let mut request = Params::scan(query(&uri), keyspace_of(uri.path(), "scan")?)?;
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
-        let walk = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((crate::service::scan::start(&handle, Reader { caller, unread, stopping }, walk)?, detail))
+        let plan = check(&handle, &caller, |checker| checker.scan(request))?;
+        Ok((crate::service::scan::start(&handle, Reader { caller, unread, stopping }, plan)?, detail))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
-        Ok((steps, detail)) => {
-            let lines = steps.map(move |step| Ok::<_, Infallible>(lines(step, detail)));
+        Ok((chunks, detail)) => {
+            let lines = chunks.map(move |chunk| Ok::<_, Infallible>(lines(chunk, detail)));
             let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson")), UNBUFFERED];
             (Extension(Pool::Streams), headers, Body::from_stream(lines)).into_response()
         }
@@ -107,12 +107,12 @@ fn detail(show: i32) -> Detail {
     if show == Show::Unspecified as i32 || show == Show::Values as i32 { Detail::Answer } else { Detail::Keys }
 }
 
-fn lines(step: Result<(Step, Seals), Fault>, detail: Detail) -> String {
+fn lines(chunk: Result<(ScanChunk, TokenSigner), Fault>, detail: Detail) -> String {
     let mut lines = String::new();
     let mut add = |line: &Value| lines.extend([&line.to_string(), "\n"]);
-    match step {
-        Ok((Step { found, count, next, .. }, seals)) => {
-            convert::items(found, &seals).iter().for_each(|item| add(&item_json(item, detail)));
+    match chunk {
+        Ok((ScanChunk { found, count, next, .. }, signer)) => {
+            convert::items(found, &signer).iter().for_each(|item| add(&item_json(item, detail)));
             add(&json!({ "next": token_text(&next), "count": count }));
         }
         Err(fault) => add(&error_json(&fault)),

@@ -14,7 +14,7 @@ mod ui;
 mod stray;
 
 use crate::format::fault::{Fault, Reason};
-use crate::net::{self, Outgoing, Seat, Stopping, Unread};
+use crate::net::{self, Admission, Outgoing, Stopping, Unread};
 use crate::observe::metrics::{Format, Surface};
 use crate::observe::trace::Tracer;
 use crate::security::{Caller, Connection, NO_ROUTE};
@@ -63,12 +63,12 @@ const OPENAPI: &str = include_str!("../../../../../proto/openapi.json");
 pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
-    let shared = |router| origin::share(router, &handle.http_origins);
+    let shared = |router| origin::with_cors(router, &handle.http_origins);
     let (metrics, router) = (handle.metrics.clone(), shared(router(handle.clone(), stopping.clone())));
-    let (door, probes) = (stopping.clone(), shared(probes(handle.clone())));
-    let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, seat| {
-        let router = if seat == Seat::Regular { &router } else { &probes };
-        connection(stream, seat, router.clone(), handle.clone(), door.clone())
+    let (stop_signal, probes) = (stopping.clone(), shared(probes(handle.clone())));
+    let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, admission| {
+        let router = if admission == Admission::Regular { &router } else { &probes };
+        connection(stream, admission, router.clone(), handle.clone(), stop_signal.clone())
     });
     let life = async {
         shutdown.await;
@@ -78,7 +78,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     Ok(())
 }
 
-async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handle, stopping: Stopping) {
+async fn connection(socket: TcpStream, admission: Admission, router: Router, handle: Handle, stopping: Stopping) {
     let Some((stream, client)) = net::secure(&handle.security, Port::Http, socket, stopping.clone()).await else {
         return;
     };
@@ -97,7 +97,7 @@ async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handl
         // The client sent nothing.
         Err(_) => return,
     }
-    let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.intake));
+    let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.buffer_budget));
     let metrics = handle.metrics;
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&client));
@@ -108,7 +108,7 @@ async fn connection(socket: TcpStream, seat: Seat, router: Router, handle: Handl
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIMEOUT)
-        .keep_alive(seat == Seat::Regular)
+        .keep_alive(admission == Admission::Regular)
         .max_headers(HEADERS_MAX)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
@@ -183,7 +183,7 @@ fn probes(handle: Handle) -> Router {
 
 async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: Request<Body>, next: Next) -> Response {
     match tracer.request(|| format!("{} {route}", request.method()), request.headers()) {
-        Some(span) => span.as_parent().around(next.run(request)).await,
+        Some(span) => span.as_parent().scope(next.run(request)).await,
         None => next.run(request).await,
     }
 }
@@ -225,7 +225,7 @@ async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Respo
         Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why.text,
         Some(why) => format!("this node is not ready ({}); its log and `mks status` say more", why.code),
     };
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).passing().into_response()
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "NOT_READY", why).transient().into_response()
 }
 
 async fn metrics(State(handle): State<Handle>, headers: HeaderMap) -> Response {

@@ -29,7 +29,7 @@ const EXPOSED: [&str; 6] =
 const PREFLIGHT_KEPT: Duration = Duration::from_secs(600);
 
 /// Lets pages of the `allowed` origins read responses, and use all methods and headers (CORS).
-pub(super) fn share(router: Router, allowed: &Arc<Vec<String>>) -> Router {
+pub(super) fn with_cors(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     if allowed.is_empty() {
         return router;
     }

@@ -12,7 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 /// How long a misdirected gRPC connection stays open.
-const STAY: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most concurrent calls on a misdirected connection.
 const STREAMS_MAX: u32 = 8;
 
@@ -36,7 +36,7 @@ pub(super) async fn redirect(stream: Stream, clients: Option<String>) {
     let mut protocol = http2::Builder::new(TokioExecutor::new());
     let connection = protocol.max_concurrent_streams(STREAMS_MAX).serve_connection(TokioIo::new(stream), service);
     // An error means that the client has disconnected, so there is nothing to report.
-    drop(tokio::time::timeout(STAY, connection).await);
+    drop(tokio::time::timeout(CONNECTION_TIMEOUT, connection).await);
 }
 
 #[cfg(test)]

@@ -9,14 +9,14 @@ use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
 
 /// fjall limits keys to 64 KiB, and escaping can double the size of the partition key.
-const KEY_BYTES_CEILING: usize = 16 << 10;
+const KEY_BYTES_MAX: usize = 16 << 10;
 /// One gRPC message carries a whole batch. A larger message would stall a node.
-const BATCH_BYTES_CEILING: usize = 1 << 30;
+const BATCH_BYTES_MAX: usize = 1 << 30;
 /// With less memory, an engine spends its time flushing and rereading.
-const STORAGE_BYTES_FLOOR: u64 = 1 << 20;
+const STORAGE_BYTES_MIN: u64 = 1 << 20;
 /// On a completely full disk, an engine can't compact and the epoch log can't write. fjall reserves the space that it
 /// needs itself; this minimum is for the other engines.
-const RESERVE_BYTES_FLOOR: u64 = 256 << 20;
+const RESERVE_BYTES_MIN: u64 = 256 << 20;
 
 impl Config {
     /// All validation errors, in the order of the file's sections.
@@ -119,8 +119,8 @@ impl Config {
         for (fields, reason) in adapter::complaints(storage) {
             out.push((fields, reason));
         }
-        in_range(out, &["storage.memory_bytes"], storage.memory_bytes, STORAGE_BYTES_FLOOR, 1 << 40);
-        in_range(out, &["storage.reserve_bytes"], storage.reserve_bytes, RESERVE_BYTES_FLOOR, 1 << 40);
+        in_range(out, &["storage.memory_bytes"], storage.memory_bytes, STORAGE_BYTES_MIN, 1 << 40);
+        in_range(out, &["storage.reserve_bytes"], storage.reserve_bytes, RESERVE_BYTES_MIN, 1 << 40);
     }
 
     fn check_rest(&self, out: &mut Vec<Complaint>) {
@@ -162,11 +162,11 @@ impl Config {
 
 fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     let all = u64::MAX;
-    in_range(out, &["limits.key_bytes_max"], limits.key_bytes_max as u64, 1, KEY_BYTES_CEILING as u64);
+    in_range(out, &["limits.key_bytes_max"], limits.key_bytes_max as u64, 1, KEY_BYTES_MAX as u64);
     in_range(out, &["limits.value_bytes_max"], limits.value_bytes_max as u64, 1, VALUE_BYTES_MAX as u64);
     // Stay well below `ITEMS_MAX`, because in a session stream the batch itself counts as an item too.
     in_range(out, &["limits.batch_items_max"], limits.batch_items_max as u64, 1, ITEMS_MAX as u64 / 2);
-    in_range(out, &["limits.batch_bytes_max"], limits.batch_bytes_max as u64, 1, BATCH_BYTES_CEILING as u64);
+    in_range(out, &["limits.batch_bytes_max"], limits.batch_bytes_max as u64, 1, BATCH_BYTES_MAX as u64);
     in_range(out, &["limits.operations_max"], limits.operations_max as u64, 1, 1 << 24);
     in_range(out, &["limits.deadline_default_ms"], limits.deadline_default_ms, 1, all);
     in_range(out, &["limits.deadline_max_ms"], limits.deadline_max_ms, 1, 3_600_000);

@@ -11,7 +11,7 @@ impl Config {
     /// The memory budget of a node with these settings on this machine.
     #[must_use]
     pub fn memory_budget(&self) -> Budget {
-        let machine = Machine::here();
+        let machine = Machine::detect();
         let unlimited = Budget::unlimited(self.storage.memory_bytes, &self.limits, machine.physical_bytes);
         match machine.limit(self.node.memory_bytes_max) {
             None => unlimited,

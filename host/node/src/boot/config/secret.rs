@@ -39,7 +39,7 @@ pub enum KeyError {
     Missing,
     /// Users other than the owner and the group have access to the file.
     #[error("other users can read the key file {} (mode {mode:03o}); {}", .path.display(), remedy_for_open_key(.path))]
-    Open {
+    Exposed {
         path: PathBuf,
         /// The file's permission bits.
         mode: u32,
@@ -53,10 +53,7 @@ pub enum KeyError {
     },
     /// The file could not be read or created.
     #[error("can't read the key file {}: {}", .path.display(), explain_unreadable(.error))]
-    Io {
-        path: PathBuf,
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
 }
 
 impl ClusterKey {
@@ -114,7 +111,7 @@ pub fn read_key(path: &Path) -> Result<[u8; 32], KeyError> {
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o777;
     // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
     if mode & 0o007 != 0 {
-        return Err(KeyError::Open { path: path.to_owned(), mode });
+        return Err(KeyError::Exposed { path: path.to_owned(), mode });
     }
     let mut text = String::new();
     file.take(KEY_FILE_BYTES_MAX).read_to_string(&mut text).map_err(io)?;

@@ -97,7 +97,7 @@ impl Config {
         Self::read(sources, Self::file_complaints)
     }
 
-    fn read(sources: &Sources, look: fn(&Self) -> Vec<Complaint>) -> Result<Self, ConfigError> {
+    fn read(sources: &Sources, extra_checks: fn(&Self) -> Vec<Complaint>) -> Result<Self, ConfigError> {
         let read = || {
             let mut layers = Layers::default();
             if let Some(path) = &sources.file {
@@ -114,7 +114,7 @@ impl Config {
             for Flag { name, field, value } in &sources.flags {
                 layers.set(name, field, value)?;
             }
-            layers.finish(look)
+            layers.finish(extra_checks)
         };
         // A misspelled variable may be the reason why a setting is missing.
         read().map_err(|mut error: ConfigError| {
@@ -215,7 +215,7 @@ impl Layers {
     fn set(&mut self, origin: &str, field: &str, text: &str) -> Result<(), ConfigError> {
         let field = present_name(field);
         let mut first_error: Option<toml::de::Error> = None;
-        for value in readings(text) {
+        for value in candidates(text) {
             let mut table = self.table.clone();
             if !insert(&mut table, field, value) {
                 return Err(ConfigError::one(
@@ -239,10 +239,10 @@ impl Layers {
     }
 
     /// Validates the merged configuration. `extra_checks` runs only if the basic checks pass.
-    fn finish(self, look: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
+    fn finish(self, extra_checks: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
         let mut complaints = self.config.complaints();
         if complaints.is_empty() {
-            complaints = look(&self.config);
+            complaints = extra_checks(&self.config);
         }
         let problems: Vec<_> = complaints
             .into_iter()
@@ -255,7 +255,7 @@ impl Layers {
     }
 }
 
-fn readings(text: &str) -> Vec<toml::Value> {
+fn candidates(text: &str) -> Vec<toml::Value> {
     let mut out = Vec::with_capacity(3);
     // Accept exactly one value, so that a newline in the text can't inject a second setting.
     if let Ok(mut table) = toml::from_str::<toml::Table>(&format!("value = {text}"))

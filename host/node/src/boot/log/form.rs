@@ -20,7 +20,7 @@ pub(super) enum Form {
 
 impl Form {
     /// The line without its timestamp, which is equal for repetitions of a message.
-    pub(super) fn fact(self, line: &[u8]) -> &[u8] {
+    pub(super) fn without_time(self, line: &[u8]) -> &[u8] {
         let end = match self {
             Self::Text => b' ',
             Self::Json => b',',

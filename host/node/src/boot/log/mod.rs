@@ -24,7 +24,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 /// How long the exiting process waits for the last lines to be written to stderr.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The logger of this process. Dropping it flushes the queued lines.
 #[expect(missing_debug_implementations, reason = "it has a closure")]
@@ -59,7 +59,7 @@ pub fn start(config: &config::Log) -> anyhow::Result<Log> {
     let writer = Arc::clone(&sink);
     thread::Builder::new().name("mks-log".into()).spawn(move || writer.write_to(stderr.into()))?;
     let panics = Arc::clone(&sink);
-    panic::set_hook(Box::new(move |panic| panics.say(Level::ERROR, &describe(panic))));
+    panic::set_hook(Box::new(move |panic| panics.log(Level::ERROR, &describe(panic))));
     Ok(Log { sink, set_level: Arc::new(move |level| Ok(handle.reload(filter_of(level)?)?)) })
 }
 
@@ -68,7 +68,7 @@ impl Drop for Log {
         if !thread::panicking() {
             drop(panic::take_hook());
         }
-        self.sink.close(LAST_LINES);
+        self.sink.close(FLUSH_TIMEOUT);
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// A message that has not occurred for this long is written again at its next occurrence.
 const QUIET: Duration = Duration::from_secs(10);
 /// How often a message that keeps repeating is written, with its count.
-const EVERY: Duration = Duration::from_secs(600);
+const SUMMARY_PERIOD: Duration = Duration::from_secs(600);
 /// The most messages that are tracked. Further ones are written at every occurrence.
 const TEXTS_MAX: usize = 1_000;
 /// Longer lines are not tracked.
@@ -17,24 +17,24 @@ const LINE_BYTES_MAX: usize = 2_048;
 
 /// The recently logged messages, keyed by their text without the timestamp.
 #[derive(Debug, Default)]
-pub(super) struct Repeats(HashMap<Vec<u8>, Heard>);
+pub(super) struct Repeats(HashMap<Vec<u8>, Tracked>);
 
 #[derive(Debug)]
-struct Heard {
+struct Tracked {
     /// When the message was last written.
     written: Instant,
     /// When the message last occurred.
-    came: Instant,
+    last_seen: Instant,
     /// The number of occurrences since the message was last written.
     count: u64,
     /// The line of the latest occurrence.
     line: Vec<u8>,
 }
 
-impl Heard {
+impl Tracked {
     /// When the count must be written, or the entry expires.
     fn due(&self) -> Instant {
-        (self.came + QUIET).min(self.written + EVERY)
+        (self.last_seen + QUIET).min(self.written + SUMMARY_PERIOD)
     }
 }
 
@@ -50,23 +50,23 @@ pub(super) struct Repeated {
 
 impl Repeats {
     /// Whether `line` must be written. If it repeats a recent line, it is only counted.
-    pub(super) fn is_news(&mut self, now: Instant, text: &[u8], line: &[u8]) -> bool {
-        if let Some(heard) = self.0.get_mut(text) {
-            heard.came = now;
-            heard.count += 1;
-            heard.line.clear();
-            heard.line.extend_from_slice(line);
+    pub(super) fn is_new(&mut self, now: Instant, text: &[u8], line: &[u8]) -> bool {
+        if let Some(tracked) = self.0.get_mut(text) {
+            tracked.last_seen = now;
+            tracked.count += 1;
+            tracked.line.clear();
+            tracked.line.extend_from_slice(line);
             return false;
         }
         if self.0.len() < TEXTS_MAX && line.len() <= LINE_BYTES_MAX {
-            self.0.insert(text.to_vec(), Heard { written: now, came: now, count: 0, line: line.to_vec() });
+            self.0.insert(text.to_vec(), Tracked { written: now, last_seen: now, count: 0, line: line.to_vec() });
         }
         true
     }
 
     /// Returns the summaries that are due, ordered by their latest occurrence.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Repeated> {
-        self.take(now, |heard| heard.due() <= now)
+        self.take(now, |tracked| tracked.due() <= now)
     }
 
     /// Returns all summaries, whether they are due or not.
@@ -76,23 +76,23 @@ impl Repeats {
 
     /// The next time at which [`Repeats::take_due`] should be called.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.0.values().map(Heard::due).min()
+        self.0.values().map(Tracked::due).min()
     }
 
-    fn take(&mut self, now: Instant, is_due: impl Fn(&Heard) -> bool) -> Vec<Repeated> {
+    fn take(&mut self, now: Instant, is_due: impl Fn(&Tracked) -> bool) -> Vec<Repeated> {
         let mut repeated = Vec::new();
-        self.0.retain(|_, heard| {
-            if !is_due(heard) {
+        self.0.retain(|_, tracked| {
+            if !is_due(tracked) {
                 return true;
             }
-            if heard.count > 0 {
-                let Heard { written, came, count, ref line } = *heard;
-                repeated.push((came, Repeated { line: line.clone(), count, time: came - written }));
+            if tracked.count > 0 {
+                let Tracked { written, last_seen, count, ref line } = *tracked;
+                repeated.push((last_seen, Repeated { line: line.clone(), count, time: last_seen - written }));
             }
-            (heard.written, heard.count) = (now, 0);
-            now < heard.came + QUIET
+            (tracked.written, tracked.count) = (now, 0);
+            now < tracked.last_seen + QUIET
         });
-        repeated.sort_by_key(|(came, _)| *came);
+        repeated.sort_by_key(|(last_seen, _)| *last_seen);
         repeated.into_iter().map(|(_, repeated)| repeated).collect()
     }
 }
@@ -102,8 +102,8 @@ mod tests {
     use super::*;
 
     /// Logs `text` at `seconds` after `start`. Returns whether it would be written.
-    fn say(repeats: &mut Repeats, start: Instant, seconds: u64, text: &str) -> bool {
-        repeats.is_news(start + Duration::from_secs(seconds), text.as_bytes(), text.as_bytes())
+    fn log(repeats: &mut Repeats, start: Instant, seconds: u64, text: &str) -> bool {
+        repeats.is_new(start + Duration::from_secs(seconds), text.as_bytes(), text.as_bytes())
     }
 
     fn due(repeats: &mut Repeats, start: Instant, seconds: u64) -> Vec<(String, u64, u64)> {
@@ -117,7 +117,7 @@ mod tests {
         let mut written = 0;
         for second in 0..86_400 {
             written += due(&mut repeats, start, second).len();
-            written += usize::from(say(&mut repeats, start, second, "node 3 does not answer"));
+            written += usize::from(log(&mut repeats, start, second, "node 3 does not answer"));
         }
         assert_eq!(written, 1 + 86_400 / 600 - 1);
     }
@@ -125,11 +125,11 @@ mod tests {
     #[test]
     fn a_line_that_stops_repeating_is_summarized_and_then_forgotten() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
-        let heard = [0, 2, 4].map(|second| say(&mut repeats, start, second, "down"));
-        assert_eq!(heard, [true, false, false]);
+        let written = [0, 2, 4].map(|second| log(&mut repeats, start, second, "down"));
+        assert_eq!(written, [true, false, false]);
         assert_eq!(due(&mut repeats, start, 13), []);
         assert_eq!(due(&mut repeats, start, 14), [("down".to_owned(), 2, 4)]);
-        assert!(say(&mut repeats, start, 15, "down"));
+        assert!(log(&mut repeats, start, 15, "down"));
         assert_eq!(due(&mut repeats, start, 60), []);
         assert_eq!(repeats.next_due(), None);
     }
@@ -138,8 +138,8 @@ mod tests {
     fn the_last_of_several_states_is_written_last() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         for second in 0..5 {
-            say(&mut repeats, start, 2 * second, "up");
-            say(&mut repeats, start, 2 * second + 1, "down");
+            log(&mut repeats, start, 2 * second, "up");
+            log(&mut repeats, start, 2 * second + 1, "down");
         }
         let due: Vec<_> = due(&mut repeats, start, 30).into_iter().map(|(line, ..)| line).collect();
         assert_eq!(due, ["up", "down"]);
@@ -149,10 +149,10 @@ mod tests {
     fn the_number_of_tracked_lines_is_bounded() {
         let (mut repeats, start) = (Repeats::default(), Instant::now());
         for number in 0..2 * TEXTS_MAX {
-            assert!(say(&mut repeats, start, 0, &number.to_string()));
+            assert!(log(&mut repeats, start, 0, &number.to_string()));
         }
-        assert!(say(&mut repeats, start, 0, &"long".repeat(LINE_BYTES_MAX)));
+        assert!(log(&mut repeats, start, 0, &"long".repeat(LINE_BYTES_MAX)));
         assert_eq!(repeats.0.len(), TEXTS_MAX);
-        assert!(!say(&mut repeats, start, 1, "7"));
+        assert!(!log(&mut repeats, start, 1, "7"));
     }
 }

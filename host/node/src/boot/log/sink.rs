@@ -78,15 +78,15 @@ impl Sink {
     }
 
     /// Queues a message directly, without `tracing` and without deduplication. Panics are logged this way.
-    pub(super) fn say(&self, level: Level, message: &str) {
+    pub(super) fn log(&self, level: Level, message: &str) {
         self.queue().add(self.form.line(level, message));
         self.changed.notify_all();
     }
 
     /// Queues a line. With `dedup`, a repetition of a recent line is only counted.
-    fn add(&self, line: &[u8], counts: bool) {
+    fn add(&self, line: &[u8], dedup: bool) {
         let mut queue = self.queue();
-        if !counts || queue.repeats.is_news((self.clock)(), self.form.fact(line), line) {
+        if !dedup || queue.repeats.is_new((self.clock)(), self.form.without_time(line), line) {
             queue.add(line.to_vec());
             drop(queue);
             self.changed.notify_all();
@@ -97,12 +97,12 @@ impl Sink {
     pub(super) fn write_to(&self, file: File) {
         let mut out = Out { file, torn: false };
         while let Some(Batch { lines, mut dropped }) = self.next() {
-            let mut takes = true;
+            let mut written = true;
             for line in lines {
-                takes = out.write(&line).is_ok();
-                dropped += u64::from(!takes);
+                written = out.write(&line).is_ok();
+                dropped += u64::from(!written);
             }
-            if dropped > 0 && takes {
+            if dropped > 0 && written {
                 let message = format!("{dropped} log lines are missing here, because stderr was blocked");
                 if out.write(&self.form.line(Level::WARN, &message)).is_ok() {
                     dropped = 0;
@@ -135,14 +135,14 @@ impl Sink {
     }
 
     /// Closes the sink, and waits up to `timeout` for the remaining lines to be written.
-    pub(super) fn close(&self, patience: Duration) {
+    pub(super) fn close(&self, timeout: Duration) {
         let mut queue = self.queue();
         let repeated = queue.repeats.take_all((self.clock)());
         queue.add_repeated(self.form, repeated);
         queue.closed = true;
         self.changed.notify_all();
         let is_left = |queue: &mut Queue| queue.writing || !queue.lines.is_empty();
-        drop(self.changed.wait_timeout_while(queue, patience, is_left));
+        drop(self.changed.wait_timeout_while(queue, timeout, is_left));
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -192,25 +192,25 @@ pub(super) struct Lines(pub(super) Arc<Sink>);
 #[derive(Debug)]
 pub(super) struct Line<'a> {
     sink: &'a Sink,
-    counts: bool,
+    dedup: bool,
 }
 
 impl<'a> MakeWriter<'a> for Lines {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line { sink: &self.0, counts: false }
+        Line { sink: &self.0, dedup: false }
     }
 
     /// Lines at the levels `debug` and `trace` are not deduplicated, because operators who enable them want every line.
     fn make_writer_for(&'a self, about: &Metadata<'_>) -> Line<'a> {
-        Line { sink: &self.0, counts: *about.level() <= Level::INFO }
+        Line { sink: &self.0, dedup: *about.level() <= Level::INFO }
     }
 }
 
 impl Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.sink.add(line, self.counts);
+        self.sink.add(line, self.dedup);
         Ok(line.len())
     }
 
@@ -227,7 +227,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use std::thread;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     fn running(form: Form) -> (Arc<Sink>, BufReader<io::PipeReader>, thread::JoinHandle<()>) {
         let (reader, writer) = pipe().unwrap();
@@ -309,8 +309,8 @@ mod tests {
             read += usize::from(note.is_none());
         }
         assert!(read + missing == all && missing > 0, "{read} read, {missing} missing");
-        sink.say(Level::ERROR, "the last words");
-        sink.close(PATIENCE);
+        sink.log(Level::ERROR, "the last words");
+        sink.close(TIMEOUT);
         thread.join().unwrap();
         text.clear();
         reader.read_to_string(&mut text).unwrap();
@@ -322,7 +322,7 @@ mod tests {
         let (sink, reader, thread) = running(Form::Json);
         drop(reader);
         logged(&sink, || (0..10).for_each(|number| tracing::info!(number, "no reader gets this")));
-        sink.close(PATIENCE);
+        sink.close(TIMEOUT);
         thread.join().unwrap();
         assert_eq!(sink.queue().dropped, 10);
     }
@@ -333,7 +333,7 @@ mod tests {
         (0..QUEUE_BYTES_MAX / 100).for_each(|number| sink.add(format!("{number:0>99}\n").as_bytes(), false));
         let begun = Instant::now();
         sink.close(Duration::from_millis(50));
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
         drop(reader);
     }
 }

@@ -7,9 +7,9 @@
 //! **An address belongs to the member that responds there.** The cluster key authenticates the member, and the response
 //! names its node and its cluster.
 
-use super::found::ASKED_MAX;
+use super::discovered::PROBES_MAX;
 use super::shared::Core;
-use super::wire::{Join, Process, Status, WireError, ask_status};
+use super::wire::{Join, Process, Status, WireError, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mks_logic::cluster::{Refusal, State};
@@ -22,52 +22,52 @@ use tokio::time::{Instant, timeout_at};
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
-type Heard = Result<(Status, Process), WireError>;
+type ProbeResult = Result<(Status, Process), WireError>;
 
 /// Probes the known addresses: the leader, the seeds, those that other nodes have reported, and the members. Returns
 /// the addresses that responded, in that order, and the last error.
-pub(super) async fn look_around(core: &Core, heard_of: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
+pub(super) async fn discover(core: &Core, reported: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
     let state = core.state.borrow().clone();
     let leader = core.leader_address().map(|(_, leader)| leader);
-    let found = state.members.keys().filter_map(|node| core.found.address(&state, *node));
+    let found = state.members.keys().filter_map(|node| core.discovered.address(&state, *node));
     let logged = state.members.values().map(|member| member.addresses.peer.clone());
     let mut known = BTreeSet::from([core.options.addresses.peer.clone(), String::new()]);
     let seeds = core.options.join.iter().cloned();
     let addresses: Vec<String> = leader
         .into_iter()
         .chain(seeds)
-        .chain(std::mem::take(heard_of))
+        .chain(std::mem::take(reported))
         .chain(found)
         .chain(logged)
         .filter(|address| known.insert(address.clone()))
-        .take(ASKED_MAX)
+        .take(PROBES_MAX)
         .collect();
-    let ask = |(place, address)| who_listens(core, place, address);
-    let mut answers: FuturesUnordered<_> = addresses.into_iter().enumerate().map(ask).collect();
-    let (mut there, mut silence) = (BTreeMap::new(), None);
+    let start_probe = |(position, address)| probe(core, position, address);
+    let mut answers: FuturesUnordered<_> = addresses.into_iter().enumerate().map(start_probe).collect();
+    let (mut reachable, mut last_error) = (BTreeMap::new(), None);
     let mut deadline = Instant::now() + ANSWER_WAIT;
-    while let Ok(Some((place, address, answer))) = timeout_at(deadline, answers.next()).await {
+    while let Ok(Some((position, address, answer))) = timeout_at(deadline, answers.next()).await {
         match answer {
             Ok((status, process)) => {
                 if status.cluster == state.cluster && status.cluster != 0 {
-                    core.found.note(&state, status.node, &address);
+                    core.discovered.record(&state, status.node, &address);
                 }
-                heard_of.extend(process.others);
-                there.insert(place, address);
+                reported.extend(process.others);
+                reachable.insert(position, address);
                 deadline = deadline.min(Instant::now() + LATER_WAIT);
             }
             Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {
-                silence = Some(error.to_string())
+                last_error = Some(error.to_string())
             }
-            Err(error) => silence = Some(format!("{address}: {error}")),
+            Err(error) => last_error = Some(format!("{address}: {error}")),
         }
     }
-    (there.into_values().collect(), silence)
+    (reachable.into_values().collect(), last_error)
 }
 
-async fn who_listens(core: &Core, place: usize, address: String) -> (usize, String, Heard) {
-    let answer = ask_status(core.options.wire.as_ref(), &address, ANSWER_WAIT).await;
-    (place, address, answer)
+async fn probe(core: &Core, position: usize, address: String) -> (usize, String, ProbeResult) {
+    let answer = request_status(core.options.wire.as_ref(), &address, ANSWER_WAIT).await;
+    (position, address, answer)
 }
 
 /// Checks whether a joining process may have its addresses, if the log assigns one of them to another member. The
@@ -76,7 +76,7 @@ async fn who_listens(core: &Core, place: usize, address: String) -> (usize, Stri
 /// # Errors
 /// If the process that has the address in the log still runs, or the joining process does not respond at its own
 /// address.
-pub(super) async fn may_take(core: &Core, state: &State, join: &Join) -> Result<(), Taken> {
+pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> Result<(), AddressConflict> {
     let others = state.sharing(join.node, &join.addresses);
     if others.is_empty() {
         return Ok(());
@@ -84,34 +84,34 @@ pub(super) async fn may_take(core: &Core, state: &State, join: &Join) -> Result<
     let wire = core.options.wire.as_ref();
     let (node, address) = (join.node, &join.addresses.peer);
     let holders = others.into_iter().map(|(other, address)| held_by(core, state, join, (other, address)));
-    let (held, own) = tokio::join!(join_all(holders), ask_status(wire, address, ANSWER_WAIT));
+    let (held, own) = tokio::join!(join_all(holders), request_status(wire, address, ANSWER_WAIT));
     if let Some(refusal) = held.into_iter().flatten().next() {
-        return Err(Taken::By(refusal));
+        return Err(AddressConflict::InUse(refusal));
     }
     match own {
-        Ok((_, process)) if process.release.opening == join.opening => Ok(()),
-        Ok((status, _)) => Err(Taken::Unproven(format!("{} answers at {address}, not {node}", status.node))),
-        Err(error) => Err(Taken::Unproven(format!("{node} does not answer at {address} yet: {error}"))),
+        Ok((_, process)) if process.release.boot_id == join.boot_id => Ok(()),
+        Ok((status, _)) => Err(AddressConflict::Unproven(format!("{} answers at {address}, not {node}", status.node))),
+        Err(error) => Err(AddressConflict::Unproven(format!("{node} does not answer at {address} yet: {error}"))),
     }
 }
 
 /// The rejection of `join`, if the process that has `address` in the log still runs.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
-    let opening = if other == core.options.node {
-        core.opening
+    let boot_id = if other == core.options.node {
+        core.boot_id
     } else {
         let recorded = &member.addresses.peer;
-        let (status, process) = ask_status(core.options.wire.as_ref(), recorded, ANSWER_WAIT).await.ok()?;
-        if status.node == other { process.release.opening } else { 0 }
+        let (status, process) = request_status(core.options.wire.as_ref(), recorded, ANSWER_WAIT).await.ok()?;
+        if status.node == other { process.release.boot_id } else { 0 }
     };
-    (opening == member.opening).then(|| Refusal::address_taken(join.node, address, other))
+    (boot_id == member.boot_id).then(|| Refusal::address_taken(join.node, address, other))
 }
 
 /// Why a joining process can't have the addresses that it advertises.
-pub(super) enum Taken {
+pub(super) enum AddressConflict {
     /// Another running member has one of the addresses.
-    By(Refusal),
+    InUse(Refusal),
     /// The joining process has not responded at its peer address yet.
     Unproven(String),
 }

@@ -1,8 +1,8 @@
 //! Admits a node to the cluster, at its first start and after each restart. Each admission grants a new incarnation.
 
-use super::addresses::{Taken, look_around, may_take};
+use super::addresses::{AddressConflict, check_addresses, discover};
 use super::fence::old_release;
-use super::identity::keep_opening;
+use super::identity::confirm_boot_id;
 use super::interface::Fence;
 use super::propose::WriteError;
 use super::shared::{Core, changed};
@@ -35,9 +35,9 @@ pub(super) async fn join(core: Arc<Core>) {
     let mut reported = started - REPORT_EVERY;
     let mut pause = PAUSE_FIRST;
     let mut state = core.state.clone();
-    let mut heard_of = BTreeSet::new();
+    let mut reported_addresses = BTreeSet::new();
     while !is_granted(&core, &state.borrow_and_update()) {
-        match ask_around(&core, &mut heard_of).await {
+        match try_join(&core, &mut reported_addresses).await {
             Ok(()) => {
                 let deadline = Instant::now() + ARRIVAL_WAIT;
                 while Instant::now() < deadline && !is_granted(&core, &state.borrow_and_update()) {
@@ -45,9 +45,9 @@ pub(super) async fn join(core: Arc<Core>) {
                 }
                 continue;
             }
-            Err(Answer::Refused(refused)) => return core.fence(Fence::MustStop(refused.to_string())),
-            Err(Answer::Broken(reason)) => return core.fence(Fence::MustStop(reason)),
-            Err(Answer::Later(reason)) => {
+            Err(JoinError::Refused(refused)) => return core.fence(Fence::MustStop(refused.to_string())),
+            Err(JoinError::Broken(reason)) => return core.fence(Fence::MustStop(reason)),
+            Err(JoinError::Later(reason)) => {
                 if reported.elapsed() >= REPORT_EVERY {
                     reported = Instant::now();
                     let waited_s = started.elapsed().as_secs();
@@ -58,8 +58,8 @@ pub(super) async fn join(core: Arc<Core>) {
         changed(&mut state, Instant::now() + pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
-    let opening = core.opening;
-    let kept = blocking(&core.options.store, move |store| keep_opening(store, opening)).await;
+    let boot_id = core.boot_id;
+    let kept = blocking(&core.options.store, move |store| confirm_boot_id(store, boot_id)).await;
     let _ = kept.inspect_err(|error| warn!(%error, "the data directory still lists earlier starts of this node"));
     let member = state.borrow().members.get(&core.options.node).map(|member| member.incarnation);
     info!(incarnation = member.map_or(0, |incarnation| incarnation.0), "the cluster has admitted this node");
@@ -70,10 +70,10 @@ pub(super) async fn join(core: Arc<Core>) {
 /// the addresses while this node was unreachable.
 async fn keep_addresses(core: &Arc<Core>) {
     let mut state = core.state.clone();
-    let (mut heard_of, mut reported) = (BTreeSet::new(), false);
+    let (mut reported_addresses, mut reported) = (BTreeSet::new(), false);
     loop {
         let member = state.borrow_and_update().members.get(&core.options.node).cloned();
-        let lost = member.is_some_and(|m| m.opening == core.opening && m.addresses != core.options.addresses);
+        let lost = member.is_some_and(|m| m.boot_id == core.boot_id && m.addresses != core.options.addresses);
         if !lost {
             reported = false;
             if state.changed().await.is_err() {
@@ -81,7 +81,7 @@ async fn keep_addresses(core: &Arc<Core>) {
             }
             continue;
         }
-        if let Err(Answer::Refused(refused)) = ask_around(core, &mut heard_of).await
+        if let Err(JoinError::Refused(refused)) = try_join(core, &mut reported_addresses).await
             && !std::mem::replace(&mut reported, true)
         {
             warn!("the epoch log has other addresses for this node, and refuses its current ones: {refused}");
@@ -91,11 +91,11 @@ async fn keep_addresses(core: &Arc<Core>) {
 }
 
 fn is_granted(core: &Core, state: &State) -> bool {
-    state.members.get(&core.options.node).is_some_and(|member| member.opening == core.opening)
+    state.members.get(&core.options.node).is_some_and(|member| member.boot_id == core.boot_id)
 }
 
 /// Why a round of join requests did not admit this node.
-enum Answer {
+enum JoinError {
     Refused(Refused),
     /// This node's own store failed.
     Broken(String),
@@ -104,53 +104,53 @@ enum Answer {
 
 /// Sends a join request to this node, if it is the leader, and then to each reachable node until one admits or rejects
 /// it. `reported_addresses` collects the addresses that other nodes have discovered.
-async fn ask_around(core: &Arc<Core>, heard_of: &mut BTreeSet<String>) -> Result<(), Answer> {
+async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
         cluster: *core.cluster.borrow(),
         node: options.node,
         directory: core.identity().directory,
-        opening: core.opening,
+        boot_id: core.boot_id,
         addresses: options.addresses.clone(),
         zone: options.zone.clone(),
         weight: options.weight,
-        handed_on: false,
-        openings: core.openings.clone(),
+        forwarded: false,
+        boot_ids: core.boot_ids.clone(),
     };
     let mut reason = "no other node is known yet".to_owned();
     if core.is_leader() {
-        match accept(core, take_in(core, &join, core.release()).await).await {
-            Err(Answer::Later(why)) => reason = why,
+        match accept(core, admit(core, &join, core.release()).await).await {
+            Err(JoinError::Later(why)) => reason = why,
             done => return done,
         }
     }
-    let (there, silence) = look_around(core, heard_of).await;
-    reason = silence.unwrap_or(reason);
-    for address in there {
+    let (reachable, last_error) = discover(core, reported_addresses).await;
+    reason = last_error.unwrap_or(reason);
+    for address in reachable {
         let answer = match core.call(&address, Kind::Join, &(&join, core.release()), ANSWER_WAIT).await {
             Ok(joined) => accept(core, joined).await,
             Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {
-                Err(Answer::Later(error.to_string()))
+                Err(JoinError::Later(error.to_string()))
             }
-            Err(error) => Err(Answer::Later(format!("{address}: {error}"))),
+            Err(error) => Err(JoinError::Later(format!("{address}: {error}"))),
         };
         match answer {
-            Err(Answer::Later(why)) => reason = why,
+            Err(JoinError::Later(why)) => reason = why,
             done => return done,
         }
     }
-    Err(Answer::Later(reason))
+    Err(JoinError::Later(reason))
 }
 
 /// Handles the response to a join request. At the first admission, it stores the cluster id.
-async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), Answer> {
+async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
     match joined {
-        Joined::In { cluster, .. } if *core.cluster.borrow() == 0 => {
-            core.adopt(cluster).await.map_err(|error| Answer::Broken(error.to_string()))
+        Joined::Admitted { cluster, .. } if *core.cluster.borrow() == 0 => {
+            core.adopt(cluster).await.map_err(|error| JoinError::Broken(error.to_string()))
         }
-        Joined::In { .. } => Ok(()),
-        Joined::Refused(refused) => Err(Answer::Refused(refused)),
-        Joined::Later(reason) => Err(Answer::Later(reason)),
+        Joined::Admitted { .. } => Ok(()),
+        Joined::Refused(refused) => Err(JoinError::Refused(refused)),
+        Joined::Later(reason) => Err(JoinError::Later(reason)),
     }
 }
 
@@ -158,25 +158,25 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), Answer> {
 pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
     if core.is_leader() {
-        return take_in(core, &join, release).await;
+        return admit(core, &join, release).await;
     }
     // Record the sender's address first: this node may have just restarted, and its last known leader may be outdated.
-    core.found.note_join(&core.state.borrow(), &join);
+    core.discovered.record_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
     };
-    if join.handed_on {
+    if join.forwarded {
         return Joined::Later(format!("{me} is no longer the leader"));
     }
-    let handed_on = Join { handed_on: true, ..join };
-    match core.call(&leader, Kind::Join, &(handed_on, release), ANSWER_WAIT).await {
+    let forwarded = Join { forwarded: true, ..join };
+    match core.call(&leader, Kind::Join, &(forwarded, release), ANSWER_WAIT).await {
         Ok(joined) => joined,
         Err(error) => Joined::Later(format!("{me} asked the leader at {leader}: {error}")),
     }
 }
 
 /// Admits a node as the leader: commits its entry and adds it as a Raft learner. Admissions run one at a time.
-async fn take_in(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
+async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());
     };
@@ -195,25 +195,25 @@ async fn take_in(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     }
     if level >= ADDRESSES_MOVE_LEVEL {
         let state = core.state.borrow().clone();
-        match may_take(core, &state, join).await {
+        match check_addresses(core, &state, join).await {
             Ok(()) => {}
-            Err(Taken::By(refusal)) => return Joined::Refused(refusal.into()),
-            Err(Taken::Unproven(reason)) => return Joined::Later(reason),
+            Err(AddressConflict::InUse(refusal)) => return Joined::Refused(refusal.into()),
+            Err(AddressConflict::Unproven(reason)) => return Joined::Later(reason),
         }
     }
     let entry = Entry::Open {
         node: join.node,
         directory: join.directory,
-        opening: join.opening,
+        boot_id: join.boot_id,
         addresses: join.addresses.clone(),
         zone: join.zone.clone(),
         weight: join.weight,
-        openings: join.openings.clone(),
+        boot_ids: join.boot_ids.clone(),
     };
     match core.write(entry.signed(join.node.to_string(), wall_ms())).await {
         Ok((Ok(Applied::Opened(incarnation)), _)) => {
             add_learner(core, join.node.0, &join.addresses.peer).await;
-            Joined::In { cluster: ours, incarnation }
+            Joined::Admitted { cluster: ours, incarnation }
         }
         Ok((Ok(other), _)) => Joined::Later(format!("the epoch log answered {other:?} to a request to join")),
         Ok((Err(refusal), _)) => Joined::Refused(refusal.into()),

@@ -25,16 +25,10 @@ pub(super) enum CodecError {
     Empty(&'static str),
     /// The format byte is unknown.
     #[error("a {what} has format {found}, but this release reads format {FORMAT}")]
-    Format {
-        what: &'static str,
-        found: u8,
-    },
+    Format { what: &'static str, found: u8 },
     /// postcard failed on the bytes after the format byte.
     #[error("not a {what}: {error}")]
-    Body {
-        what: &'static str,
-        error: String,
-    },
+    Body { what: &'static str, error: String },
 }
 
 type Encoded = Result<Vec<u8>, CodecError>;
@@ -59,12 +53,12 @@ fn body<'a>(what: &'static str, bytes: &'a [u8]) -> Result<&'a [u8], CodecError>
 }
 
 /// Encodes a message, followed by an extension that only newer releases read.
-pub(super) fn encode_grown<T: Serialize, N: Serialize>(what: &'static str, value: &T, new: &N) -> Encoded {
+pub(super) fn encode_extended<T: Serialize, N: Serialize>(what: &'static str, value: &T, new: &N) -> Encoded {
     encode(what, &(value, new))
 }
 
 /// Decodes what [`encode_extended`] wrote. A message of an older release gets the default extension.
-pub(super) fn decode_grown<T: DeserializeOwned, N: DeserializeOwned + Default>(
+pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default>(
     what: &'static str,
     bytes: &[u8],
 ) -> Result<(T, N), CodecError> {
@@ -124,11 +118,12 @@ mod tests {
 
     #[test]
     fn old_and_new_releases_decode_an_extended_message() {
-        let (old, new) = (encode("pair", &(7u64, 8u64)).unwrap(), encode_grown("pair", &(7u64, 8u64), &9u32).unwrap());
+        let (old, new) =
+            (encode("pair", &(7u64, 8u64)).unwrap(), encode_extended("pair", &(7u64, 8u64), &9u32).unwrap());
         assert_eq!(decode::<(u64, u64)>("pair", &new), Ok((7, 8)), "an old release ignores the rest");
-        assert_eq!(decode_grown::<(u64, u64), u32>("pair", &old), Ok(((7, 8), 0)));
-        assert_eq!(decode_grown::<(u64, u64), u32>("pair", &new), Ok(((7, 8), 9)));
-        assert!(decode_grown::<(u64, u64), u32>("pair", &old[..2]).is_err(), "a truncated message must be rejected");
+        assert_eq!(decode_extended::<(u64, u64), u32>("pair", &old), Ok(((7, 8), 0)));
+        assert_eq!(decode_extended::<(u64, u64), u32>("pair", &new), Ok(((7, 8), 9)));
+        assert!(decode_extended::<(u64, u64), u32>("pair", &old[..2]).is_err(), "a truncated message must be rejected");
     }
 
     #[test]

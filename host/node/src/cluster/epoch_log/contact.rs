@@ -26,7 +26,7 @@ pub(super) struct Contact {
 
 impl Contact {
     /// Logs what has changed since the last check. `leads` is the time when this node became the leader, if it is one.
-    pub(super) fn look(&mut self, core: &Core, state: &State, leads: Option<Instant>) {
+    pub(super) fn check(&mut self, core: &Core, state: &State, leads: Option<Instant>) {
         let metrics = core.metrics();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
         // A node that has not joined a cluster yet has no voters.
@@ -55,7 +55,7 @@ impl Contact {
 
     fn compare(&mut self, core: &Core, state: &State) {
         let others = state.members.keys().copied().filter(|node| *node != core.options.node && state.has_living(*node));
-        let silent: Vec<NodeId> = others.filter(|node| !core.heard.lately(*node)).collect();
+        let silent: Vec<NodeId> = others.filter(|node| !core.last_contact.is_recent(*node)).collect();
         if silent == self.silent {
             return;
         }

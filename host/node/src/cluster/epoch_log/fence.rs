@@ -2,7 +2,7 @@
 
 use super::interface::Fence;
 use super::shared::Core;
-use mks_logic::cluster::{Refusal, Standing, State};
+use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 
@@ -42,13 +42,13 @@ fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) 
     };
     let fence = if member.directory != core.identity().directory {
         Some(Refusal::IdTaken { node })
-    } else if *granted && member.opening != core.opening {
+    } else if *granted && member.boot_id != core.boot_id {
         Some(Refusal::Superseded { node })
     } else {
         None
     };
-    *granted |= member.opening == core.opening;
-    *leaving = member.standing == Standing::Leaving;
+    *granted |= member.boot_id == core.boot_id;
+    *leaving = member.state == MemberState::Leaving;
     fence.map(|refusal| Fence::MustStop(refusal.to_string()))
 }
 

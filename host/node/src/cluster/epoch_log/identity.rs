@@ -4,7 +4,7 @@
 use super::codec::{decode, encode};
 use super::options::StartError;
 use bytes::Bytes;
-use mks_logic::cluster::{OPENINGS_MAX, Openings};
+use mks_logic::cluster::{BOOT_IDS_MAX, BootIds};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use rand::TryRng;
@@ -12,7 +12,7 @@ use rand::rngs::SysRng;
 use serde::{Deserialize, Serialize};
 
 const KEY: &[u8] = b"identity";
-const OPENINGS_KEY: &[u8] = b"openings";
+const BOOT_IDS_KEY: &[u8] = b"openings";
 
 /// The node and the cluster that a data directory belongs to. The fields don't change after the node has joined.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ impl Identity {
             }
             return Ok(identity);
         }
-        let identity = Self { node, directory: random_name()?, cluster: 0, founder: false };
+        let identity = Self { node, directory: random_id()?, cluster: 0, founder: false };
         identity.save(store)?;
         Ok(identity)
     }
@@ -52,25 +52,25 @@ impl Identity {
 
 /// Durably records a start of the node on a data directory that holds the epoch log up to `epoch`. This must happen
 /// before the cluster receives the boot id, and before the node stores any newer data.
-pub(super) fn add_opening(store: &dyn Store, opening: u128, epoch: Epoch) -> Result<Openings, StoreError> {
-    let mut openings: Openings = match store.get(Table::Meta, OPENINGS_KEY)? {
+pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Result<BootIds, StoreError> {
+    let mut boot_ids: BootIds = match store.get(Table::Meta, BOOT_IDS_KEY)? {
         Some(bytes) => decode("openings", &bytes)?,
-        None => Openings::default(),
+        None => BootIds::default(),
     };
-    if openings.since.is_empty() {
-        openings.epoch = epoch;
+    if boot_ids.since.is_empty() {
+        boot_ids.epoch = epoch;
     }
-    if openings.since.len() == OPENINGS_MAX {
-        openings.since.remove(0);
+    if boot_ids.since.len() == BOOT_IDS_MAX {
+        boot_ids.since.remove(0);
     }
-    openings.since.push(opening);
-    save(store, "openings", OPENINGS_KEY, &openings)?;
-    Ok(openings)
+    boot_ids.since.push(boot_id);
+    save(store, "openings", BOOT_IDS_KEY, &boot_ids)?;
+    Ok(boot_ids)
 }
 
 /// Records that the cluster has admitted `boot_id`, and discards the earlier boot ids.
-pub(super) fn keep_opening(store: &dyn Store, opening: u128) -> Result<(), StoreError> {
-    save(store, "openings", OPENINGS_KEY, &Openings { let_in: Some(opening), ..Openings::default() })
+pub(super) fn confirm_boot_id(store: &dyn Store, boot_id: u128) -> Result<(), StoreError> {
+    save(store, "openings", BOOT_IDS_KEY, &BootIds { admitted: Some(boot_id), ..BootIds::default() })
 }
 
 fn save(store: &dyn Store, what: &'static str, key: &'static [u8], value: &impl Serialize) -> Result<(), StoreError> {
@@ -79,7 +79,7 @@ fn save(store: &dyn Store, what: &'static str, key: &'static [u8], value: &impl 
 }
 
 /// A random 128-bit id that is never zero.
-pub(super) fn random_name() -> Result<u128, StartError> {
+pub(super) fn random_id() -> Result<u128, StartError> {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).map_err(|error| StartError::Entropy(error.to_string()))?;
     Ok(u128::from_le_bytes(bytes).max(1))

@@ -44,9 +44,7 @@ pub enum ProposeError {
         "no leader: the configuration can't change until a majority of the voters ({voters:?}) is up. Requests for \
          data need no leader"
     )]
-    NoLeader {
-        voters: Vec<NodeId>,
-    },
+    NoLeader { voters: Vec<NodeId> },
     /// The entry was not confirmed in time, but may still be applied later.
     #[error(
         "the configuration change was not confirmed in time and may still happen; check `mks epoch` before you repeat \

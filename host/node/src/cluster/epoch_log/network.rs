@@ -1,9 +1,9 @@
 //! Implements the network traits of openraft: sends entries, heartbeats, votes and snapshots over a [`Wire`].
 
 use super::codec::{decode, encode};
-use super::found::Found;
+use super::discovered::Discovered;
 use super::storage::{LogId, TypeConfig, Vote};
-use super::wire::{Kind, Sealed, Wire, WireError};
+use super::wire::{Envelope, Kind, Wire, WireError};
 use bytes::Bytes;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
@@ -29,7 +29,7 @@ const UNREACHABLE_BACKOFF_MS: u64 = 200;
 
 /// The heartbeat interval for learners. Heartbeats keep voters from starting an election, but learners never start one,
 /// and there may be hundreds of them.
-const LEARNER_SILENCE: Duration = Duration::from_secs(5);
+const LEARNER_HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// The timeout of an AppendEntries call that carries entries.
 const ENTRIES_WAIT: Duration = Duration::from_secs(6);
@@ -40,21 +40,21 @@ const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
 /// A large send releases its permit after this long, and continues without it.
-const TURN_MAX: Duration = Duration::from_secs(1);
+const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// When each node last answered an AppendEntries call of this node.
 #[derive(Debug, Default)]
-pub(super) struct Heard(Mutex<BTreeMap<NodeId, Instant>>);
+pub(super) struct LastContact(Mutex<BTreeMap<NodeId, Instant>>);
 
-impl Heard {
-    fn note(&self, node: NodeId) {
+impl LastContact {
+    fn record(&self, node: NodeId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Instant::now());
     }
 
     /// Whether `node` has answered within the last two learner heartbeat intervals.
-    pub(super) fn lately(&self, node: NodeId) -> bool {
-        let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.get(&node).is_some_and(|at| at.elapsed() < 2 * LEARNER_SILENCE)
+    pub(super) fn is_recent(&self, node: NodeId) -> bool {
+        let last_contact = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last_contact.get(&node).is_some_and(|at| at.elapsed() < 2 * LEARNER_HEARTBEAT)
     }
 }
 
@@ -69,8 +69,8 @@ pub(super) struct Network {
     state: watch::Receiver<Arc<State>>,
     /// Provides the current voters.
     metrics: Metrics,
-    found: Arc<Found>,
-    heard: Arc<Heard>,
+    discovered: Arc<Discovered>,
+    last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
 }
 
@@ -80,9 +80,9 @@ impl Network {
         cluster: watch::Receiver<u128>,
         state: watch::Receiver<Arc<State>>,
         metrics: Metrics,
-        (found, heard): (Arc<Found>, Arc<Heard>),
+        (discovered, last_contact): (Arc<Discovered>, Arc<LastContact>),
     ) -> Self {
-        Self { wire, cluster, state, metrics, found, heard, large: Arc::new(Semaphore::new(LARGE_AT_ONCE)) }
+        Self { wire, cluster, state, metrics, discovered, last_contact, large: Arc::new(Semaphore::new(LARGE_AT_ONCE)) }
     }
 }
 
@@ -97,10 +97,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target: NodeId(target),
             first_address: node.addr.clone(),
             metrics: Arc::clone(&self.metrics),
-            found: Arc::clone(&self.found),
-            heard: Arc::clone(&self.heard),
+            discovered: Arc::clone(&self.discovered),
+            last_contact: Arc::clone(&self.last_contact),
             large: Arc::clone(&self.large),
-            told: None,
+            last_heartbeat: None,
             sending: None,
         }
     }
@@ -115,11 +115,11 @@ pub(super) struct Connection {
     /// The address in Raft's membership. It is used until the cluster state has an address for the target.
     first_address: String,
     metrics: Metrics,
-    found: Arc<Found>,
-    heard: Arc<Heard>,
+    discovered: Arc<Discovered>,
+    last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
     /// The last acknowledged heartbeat and its time, if nothing was sent since.
-    told: Option<(Heartbeat, Instant)>,
+    last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
 
@@ -145,17 +145,17 @@ impl Connection {
         A: DeserializeOwned,
         E: std::error::Error,
     {
-        let (address, body) = (self.address(), self.seal(message)?);
+        let (address, body) = (self.address(), self.wrap(message)?);
         Ok(read(self.wire.call(&address, kind, body, option.hard_ttl()).await)?)
     }
 
     fn address(&self) -> String {
-        self.found.address(&self.state.borrow(), self.target).unwrap_or_else(|| self.first_address.clone())
+        self.discovered.address(&self.state.borrow(), self.target).unwrap_or_else(|| self.first_address.clone())
     }
 
-    fn seal(&self, message: impl Serialize) -> Result<Vec<u8>, Unreachable> {
+    fn wrap(&self, message: impl Serialize) -> Result<Vec<u8>, Unreachable> {
         let cluster = *self.cluster.borrow();
-        encode("control message", &Sealed { cluster, to: self.target, message }).map_err(|e| Unreachable::new(&e))
+        encode("control message", &Envelope { cluster, to: self.target, message }).map_err(|e| Unreachable::new(&e))
     }
 
     /// Sends entries and waits for the response, until openraft cancels the call.
@@ -177,7 +177,7 @@ impl Connection {
         let answer = self.sending.insert(sending).answer.join_next().await;
         self.sending = None;
         let answer = read(answer.and_then(Result::ok).unwrap_or(Err(WireError::Timeout)))?;
-        self.heard.note(self.target);
+        self.last_contact.record(self.target);
         match answer {
             AppendEntriesResponse::Success if sent < last => Ok(AppendEntriesResponse::PartialSuccess(Some(sent))),
             answer => Ok(answer),
@@ -185,20 +185,20 @@ impl Connection {
     }
 
     fn begin(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<JoinSet<Result<Bytes, WireError>>, Unreachable> {
-        let (wire, address, body) = (Arc::clone(&self.wire), self.address(), self.seal(rpc)?);
+        let (wire, address, body) = (Arc::clone(&self.wire), self.address(), self.wrap(rpc)?);
         let waits = (body.len() > LARGE_BYTES && !self.votes()).then(|| Arc::clone(&self.large));
         let mut answer = JoinSet::new();
         answer.spawn(async move {
-            let turn = match waits {
+            let permit = match waits {
                 Some(large) => large.acquire_owned().await.ok(),
                 None => None,
             };
             let mut call = wire.call(&address, Kind::Append, body, ENTRIES_WAIT);
-            if let Ok(answer) = timeout(TURN_MAX, &mut call).await {
+            if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
             // A node that is down must not block the sends to the others.
-            drop(turn);
+            drop(permit);
             call.await
         });
         Ok(answer)
@@ -225,19 +225,21 @@ impl RaftNetwork<TypeConfig> for Connection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
         if let Some(last) = rpc.entries.last().map(|entry| entry.log_id) {
-            self.told = None;
+            self.last_heartbeat = None;
             return self.send(rpc, last).await;
         }
         let heartbeat = (rpc.vote, rpc.prev_log_id, rpc.leader_commit);
-        let known = self.told.filter(|(told, at)| *told == heartbeat && at.elapsed() < LEARNER_SILENCE);
+        let known = self
+            .last_heartbeat
+            .filter(|(last_heartbeat, at)| *last_heartbeat == heartbeat && at.elapsed() < LEARNER_HEARTBEAT);
         if known.is_some() && !self.votes() {
             return Ok(AppendEntriesResponse::Success);
         }
-        self.told = None;
+        self.last_heartbeat = None;
         let answer = self.call(Kind::Append, rpc, &option).await?;
-        self.heard.note(self.target);
+        self.last_contact.record(self.target);
         if let AppendEntriesResponse::Success = answer {
-            self.told = Some((heartbeat, Instant::now()));
+            self.last_heartbeat = Some((heartbeat, Instant::now()));
         }
         Ok(answer)
     }
@@ -249,7 +251,7 @@ impl RaftNetwork<TypeConfig> for Connection {
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
         let piece = |offset| SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset };
         let (expect, got) = (piece(0), piece(rpc.offset));
-        let (address, body) = (self.address(), self.seal(rpc)?);
+        let (address, body) = (self.address(), self.wrap(rpc)?);
         match self.wire.call(&address, Kind::Snapshot, body, option.hard_ttl()).await {
             // A node that has restarted has lost the earlier chunks. openraft resends the snapshot from the beginning
             // only if it gets exactly this error.
@@ -277,9 +279,9 @@ mod tests {
     use futures_util::future::BoxFuture;
 
     /// Rejects every snapshot chunk, like a node that has restarted and lost the earlier chunks.
-    struct Forgetful;
+    struct RestartedPeer;
 
-    impl Wire for Forgetful {
+    impl Wire for RestartedPeer {
         fn call<'a>(&'a self, _: &'a str, _: Kind, _: Vec<u8>, _: Duration) -> BoxFuture<'a, Result<Bytes, WireError>> {
             Box::pin(async { Err(WireError::Refused("snapshot segment id mismatch".to_owned())) })
         }
@@ -289,7 +291,7 @@ mod tests {
     async fn a_snapshot_whose_receiver_was_restarted_is_sent_from_the_beginning() {
         let (cluster, state) = (watch::Sender::new(1), watch::Sender::new(Arc::default()));
         let (cluster, state) = (cluster.subscribe(), state.subscribe());
-        let mut network = Network::new(Arc::new(Forgetful), cluster, state, Metrics::default(), Default::default());
+        let mut network = Network::new(Arc::new(RestartedPeer), cluster, state, Metrics::default(), Default::default());
         let mut connection = network.new_client(3, &BasicNode::new("node3:1")).await;
         let meta = openraft::SnapshotMeta { snapshot_id: "1-1-9".to_owned(), ..Default::default() };
         let mut send = async |offset| {

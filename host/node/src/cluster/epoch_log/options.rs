@@ -108,7 +108,7 @@ pub enum StartError {
          would split your data. Start without --bootstrap to join it. If this node has lost its disk, also give it a \
          new --id and --data-dir, then replace the old node (mks node replace)"
     )]
-    AlreadyFounded {
+    ClusterExists {
         /// The address of the seed node.
         address: String,
         /// The cluster id of the seed node.
@@ -120,7 +120,7 @@ pub enum StartError {
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"
     )]
-    NotTold {
+    SeedRefused {
         /// The address of the seed node.
         address: String,
         /// The error that the seed node returned.

@@ -1,17 +1,17 @@
 //! Starts and stops Raft and the background tasks of the epoch log, and implements [`EpochLog`] with them.
 
+use super::discovered::Discovered;
 use super::fence::watch_fences;
-use super::found::Found;
-use super::identity::{Identity, add_opening, random_name};
+use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
-use super::network::{Heard, Network};
+use super::network::{LastContact, Network};
 use super::options::{Options, StartError};
 use super::propose::CONFIRM_WAIT;
 use super::serve::SERVED_MAX;
 use super::shared::Core;
 use super::storage::{LogStore, Machine, stored_level};
 use super::wire::{Kind, ServeError};
-use super::{admission, level, seeds, steward};
+use super::{admission, level, reconcile, seeds};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, State, VOTERS_MAX};
@@ -57,24 +57,25 @@ impl RaftLog {
         let mut identity = Identity::open(options.store.as_ref(), options.node)?;
         if identity.cluster == 0 {
             if options.bootstrap {
-                seeds::have_no_cluster(&options).await?;
-                identity = Identity { cluster: random_name()?, founder: true, ..identity };
+                seeds::check_no_cluster(&options).await?;
+                identity = Identity { cluster: random_id()?, founder: true, ..identity };
                 identity.save(options.store.as_ref())?;
             } else if options.join.iter().all(|address| *address == options.addresses.peer) {
                 return Err(StartError::NoCluster);
             }
         } else {
-            seeds::are_of(&options, identity.cluster).await?;
+            seeds::check_same_cluster(&options, identity.cluster).await?;
         }
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();
-        let opening = random_name()?;
-        let openings = add_opening(options.store.as_ref(), opening, state.borrow().epoch)?;
+        let boot_id = random_id()?;
+        let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
-        let (wire, found, heard) = (Arc::clone(&options.wire), Arc::<Found>::default(), Arc::<Heard>::default());
-        let shared = (Arc::clone(&found), Arc::clone(&heard));
+        let (wire, discovered, last_contact) =
+            (Arc::clone(&options.wire), Arc::<Discovered>::default(), Arc::<LastContact>::default());
+        let shared = (Arc::clone(&discovered), Arc::clone(&last_contact));
         let network = Network::new(wire, cluster.subscribe(), state.clone(), Arc::clone(&metrics), shared);
         let config = config(&options, &state.borrow())?;
         let raft = Raft::new(options.node.0, Arc::new(config), network, log, machine)
@@ -93,17 +94,17 @@ impl RaftLog {
             state,
             identity: Mutex::new(identity),
             cluster,
-            opening,
-            openings,
+            boot_id,
+            boot_ids,
             admissions: tokio::sync::Mutex::new(()),
-            found,
-            heard,
+            discovered,
+            last_contact,
             fenced: watch::Sender::new(None),
             served: Semaphore::new(SERVED_MAX),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(admission::join(Arc::clone(&core)));
-        tasks.spawn(steward::run(Arc::clone(&core)));
+        tasks.spawn(reconcile::run(Arc::clone(&core)));
         tasks.spawn(level::run(Arc::clone(&core)));
         tasks.spawn(watch_fences(Arc::clone(&core)));
         Ok(Arc::new(Self { core, tasks: Mutex::new(tasks) }))
@@ -125,8 +126,8 @@ impl RaftLog {
     /// The random id of this start of the node. The node has been granted its incarnation when
     /// [`mks_logic::cluster::Member::boot_id`] equals this id.
     #[must_use]
-    pub fn opening(&self) -> u128 {
-        self.core.opening
+    pub fn boot_id(&self) -> u128 {
+        self.core.boot_id
     }
 
     /// The identity of the data directory.
@@ -174,8 +175,8 @@ impl EpochLog for RaftLog {
 }
 
 fn config(options: &Options, state: &State) -> Result<Config, StartError> {
-    let place = state.members.keys().position(|node| *node == options.node);
-    let rank = place.map_or(options.node.0 as usize, |place| place) % VOTERS_MAX;
+    let position = state.members.keys().position(|node| *node == options.node);
+    let rank = position.map_or(options.node.0 as usize, |position| position) % VOTERS_MAX;
     let timing = options.timing;
     let election_timeout_min = timing.election_ms + timing.stagger_ms * rank as u64;
     Config {

@@ -1,7 +1,7 @@
 //! Checks which cluster the seed nodes (`--join`) belong to, before this node starts Raft.
 
 use super::options::{Options, StartError};
-use super::wire::{WireError, ask_status};
+use super::wire::{WireError, request_status};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -14,13 +14,13 @@ const PAUSE: Duration = Duration::from_millis(300);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// The result of a status request to a seed address.
-enum Heard {
+enum SeedStatus {
     /// The seed's cluster id, or zero if it has none yet.
     Cluster(u128),
     /// The seed rejected the request, with this reason.
     Refused(String),
     /// The seed did not respond, with the error.
-    Silence(String),
+    NoResponse(String),
 }
 
 /// Waits until every seed has reported that it has no cluster.
@@ -31,19 +31,21 @@ enum Heard {
 ///
 /// # Errors
 /// [`StartError::ClusterExists`] and [`StartError::SeedRefused`].
-pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError> {
+pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError> {
     let mut silent = others(options);
     let mut reported: Option<Instant> = None;
     loop {
         let mut why = String::new();
-        for (address, heard) in ask(options, &silent, ANSWER_WAIT).await {
-            match heard {
-                Heard::Cluster(0) => silent.retain(|other| *other != address),
-                Heard::Cluster(cluster) => return Err(StartError::AlreadyFounded { address, cluster }),
-                Heard::Refused(reason) => return Err(StartError::NotTold { address, reason }),
+        for (address, seed) in query_all(options, &silent, ANSWER_WAIT).await {
+            match seed {
+                SeedStatus::Cluster(0) => silent.retain(|other| *other != address),
+                SeedStatus::Cluster(cluster) => return Err(StartError::ClusterExists { address, cluster }),
+                SeedStatus::Refused(reason) => return Err(StartError::SeedRefused { address, reason }),
                 // This node does not serve calls yet, and `join` may list it under another name.
-                Heard::Silence(_) if options.wire.is_own(&address).await => silent.retain(|other| *other != address),
-                Heard::Silence(reason) => why = reason,
+                SeedStatus::NoResponse(_) if options.wire.is_own(&address).await => {
+                    silent.retain(|other| *other != address)
+                }
+                SeedStatus::NoResponse(reason) => why = reason,
             }
         }
         if silent.is_empty() {
@@ -51,9 +53,9 @@ pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError>
         }
         if reported.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
             reported = Some(Instant::now());
-            let whom = silent.join(", ");
+            let missing = silent.join(", ");
             info!(
-                "before this node creates a cluster, it asks the addresses of --join whether one exists. Start {whom} \
+                "before this node creates a cluster, it asks the addresses of --join whether one exists. Start {missing} \
                  as well, or remove addresses that do not exist from --join ({why})"
             );
         }
@@ -66,10 +68,10 @@ pub(super) async fn have_no_cluster(options: &Options) -> Result<(), StartError>
 ///
 /// # Errors
 /// [`StartError::OtherCluster`].
-pub(super) async fn are_of(options: &Options, ours: u128) -> Result<(), StartError> {
+pub(super) async fn check_same_cluster(options: &Options, ours: u128) -> Result<(), StartError> {
     let limit = Duration::from_millis(options.timing.election_ms);
-    for (address, heard) in ask(options, &others(options), limit).await {
-        if let Heard::Cluster(theirs) = heard
+    for (address, seed) in query_all(options, &others(options), limit).await {
+        if let SeedStatus::Cluster(theirs) = seed
             && theirs != 0
             && theirs != ours
         {
@@ -84,17 +86,17 @@ fn others(options: &Options) -> Vec<String> {
     options.join.iter().filter(|address| **address != options.addresses.peer).cloned().collect()
 }
 
-async fn ask(options: &Options, addresses: &[String], limit: Duration) -> Vec<(String, Heard)> {
-    let ask = async |address: &String| {
-        let heard = match ask_status(options.wire.as_ref(), address, limit).await {
-            Ok((status, _)) => Heard::Cluster(status.cluster),
-            Err(WireError::Refused(reason)) => Heard::Refused(reason),
-            Err(WireError::Timeout) => Heard::Silence(format!("{address} does not answer")),
+async fn query_all(options: &Options, addresses: &[String], limit: Duration) -> Vec<(String, SeedStatus)> {
+    let query = async |address: &String| {
+        let seed = match request_status(options.wire.as_ref(), address, limit).await {
+            Ok((status, _)) => SeedStatus::Cluster(status.cluster),
+            Err(WireError::Refused(reason)) => SeedStatus::Refused(reason),
+            Err(WireError::Timeout) => SeedStatus::NoResponse(format!("{address} does not answer")),
             Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {
-                Heard::Silence(error.to_string())
+                SeedStatus::NoResponse(error.to_string())
             }
         };
-        (address.clone(), heard)
+        (address.clone(), seed)
     };
-    futures_util::future::join_all(addresses.iter().map(ask)).await
+    futures_util::future::join_all(addresses.iter().map(query)).await
 }

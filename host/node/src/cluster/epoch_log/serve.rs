@@ -1,11 +1,11 @@
 //! Serves the epoch log's calls from other nodes.
 
 use super::admission;
-use super::codec::{decode, decode_grown, encode, encode_grown};
+use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
 use super::shared::Core;
 use super::storage::TypeConfig;
-use super::wire::{Join, Kind, Process, Proposed, Release, Sealed, ServeError, Status};
+use super::wire::{Envelope, Join, Kind, Process, Proposed, Release, ServeError, Status};
 use bytes::Bytes;
 use openraft::raft::InstallSnapshotRequest;
 use serde::Serialize;
@@ -26,10 +26,10 @@ impl Core {
             return Err(ServeError::TooLarge { bytes: body.len() as u64, max: BODY_BYTES_MAX as u64 });
         }
         match kind {
-            Kind::Append => answer(&self.raft.append_entries(self.unseal(&body)?).await.map_err(stopped)?),
-            Kind::Vote => answer(&self.raft.vote(self.unseal(&body)?).await.map_err(stopped)?),
+            Kind::Append => answer(&self.raft.append_entries(self.open_envelope(&body)?).await.map_err(stopped)?),
+            Kind::Vote => answer(&self.raft.vote(self.open_envelope(&body)?).await.map_err(stopped)?),
             Kind::Snapshot => {
-                let piece: InstallSnapshotRequest<TypeConfig> = self.unseal(&body)?;
+                let piece: InstallSnapshotRequest<TypeConfig> = self.open_envelope(&body)?;
                 let bytes = piece.offset.saturating_add(piece.data.len() as u64);
                 if bytes > SNAPSHOT_BYTES_MAX {
                     return Err(ServeError::TooLarge { bytes, max: SNAPSHOT_BYTES_MAX });
@@ -38,7 +38,7 @@ impl Core {
             }
             Kind::Propose => {
                 let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
-                let proposed = match self.write(self.unseal(&body)?).await {
+                let proposed = match self.write(self.open_envelope(&body)?).await {
                     Ok((result, index)) => Proposed::Applied { result, index },
                     Err(WriteError::NotNow) => Proposed::NotNow,
                     Err(WriteError::Unconfirmed) => Proposed::Unconfirmed,
@@ -47,13 +47,13 @@ impl Core {
             }
             Kind::Join => {
                 let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
-                let (join, release): (Join, Release) = decode_grown("join", &body)?;
+                let (join, release): (Join, Release) = decode_extended("join", &body)?;
                 answer(&admission::receive(self, join, release).await)
             }
             Kind::Status => {
                 let status = Status { node: self.options.node, cluster: *self.cluster.borrow() };
-                let process = Process { release: self.release(), others: self.found.all(&self.state.borrow()) };
-                Ok(encode_grown("control answer", &status, &process)?)
+                let process = Process { release: self.release(), others: self.discovered.all(&self.state.borrow()) };
+                Ok(encode_extended("control answer", &status, &process)?)
             }
         }
     }
@@ -62,8 +62,8 @@ impl Core {
     ///
     /// A node that has not been admitted rejects all such messages. With an empty disk and an old id, it could
     /// otherwise vote twice in one term.
-    fn unseal<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
-        let Sealed { cluster, to, message } = decode("control message", body)?;
+    fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
+        let Envelope { cluster, to, message } = decode("control message", body)?;
         let ours = *self.cluster.borrow();
         if ours == 0 || ours != cluster {
             let name = |cluster| if cluster == 0 { "no cluster".to_owned() } else { format!("cluster {cluster:032x}") };

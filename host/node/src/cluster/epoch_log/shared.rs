@@ -1,14 +1,14 @@
 //! The state that all tasks of the epoch log share, and calls to other nodes.
 
 use super::codec::{CodecError, decode, encode};
-use super::found::Found;
+use super::discovered::Discovered;
 use super::identity::Identity;
 use super::interface::Fence;
-use super::network::Heard;
+use super::network::LastContact;
 use super::options::Options;
 use super::storage::{TypeConfig, blocking};
 use super::wire::{Kind, Release, WireError};
-use mks_logic::cluster::{Openings, State};
+use mks_logic::cluster::{BootIds, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
@@ -29,13 +29,13 @@ pub(super) struct Core {
     /// The cluster id of [`Self::identity`], as a channel that tasks can wait on. Zero until the node has joined.
     pub(super) cluster: watch::Sender<u128>,
     /// The random id of this start of the node on its data directory.
-    pub(super) opening: u128,
+    pub(super) boot_id: u128,
     /// The boot ids that the data directory has recorded, including the current one.
-    pub(super) openings: Openings,
+    pub(super) boot_ids: BootIds,
     /// Serializes join requests on the leader.
     pub(super) admissions: tokio::sync::Mutex<()>,
-    pub(super) found: Arc<Found>,
-    pub(super) heard: Arc<Heard>,
+    pub(super) discovered: Arc<Discovered>,
+    pub(super) last_contact: Arc<LastContact>,
     pub(super) fenced: watch::Sender<Option<Fence>>,
     pub(super) served: Semaphore,
 }
@@ -50,7 +50,7 @@ impl Core {
     }
 
     pub(super) fn release(&self) -> Release {
-        Release { opening: self.opening, level: self.options.level }
+        Release { boot_id: self.boot_id, level: self.options.level }
     }
 
     /// Stores the id of the cluster that admitted this node. From then on, the node accepts Raft messages of that
@@ -87,7 +87,7 @@ impl Core {
     pub(super) fn leader_address(&self) -> Option<(NodeId, String)> {
         let metrics = self.metrics();
         let leader = metrics.current_leader.filter(|&leader| leader != self.options.node.0)?;
-        let known = self.found.address(&self.state.borrow(), NodeId(leader));
+        let known = self.discovered.address(&self.state.borrow(), NodeId(leader));
         let first = || metrics.membership_config.membership().get_node(&leader).map(|node| node.addr.clone());
         known.or_else(first).map(|address| (NodeId(leader), address))
     }

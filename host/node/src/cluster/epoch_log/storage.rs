@@ -6,12 +6,12 @@
 
 mod log;
 mod machine;
-mod patient;
+mod retrying;
 
 pub use log::LogStore;
 pub use machine::Machine;
 pub(super) use machine::stored_level;
-pub use patient::PatientStore;
+pub use retrying::RetryingStore;
 
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::port::{Store, StoreError};

@@ -4,11 +4,11 @@
 //! cluster key. Raft messages also name their cluster, so that a node of another cluster can't change anything. They
 //! name their recipient too, so that a node that got another node's address does not vote for that node.
 
-use super::codec::{CodecError, decode, decode_grown};
+use super::codec::{CodecError, decode, decode_extended};
 use super::storage::TypeConfig;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Addresses, Applied, Entry, Openings, Refusal};
+use mks_logic::cluster::{Addresses, Applied, BootIds, Entry, Refusal};
 use mks_logic::model::id::{Incarnation, NodeId};
 use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
 use serde::de::DeserializeOwned;
@@ -95,11 +95,11 @@ pub fn try_read(kind: Kind, body: &[u8]) -> Result<(), ServeError> {
         Ok(decode::<T>("control message", body).map(drop)?)
     }
     match kind {
-        Kind::Append => read::<Sealed<AppendEntriesRequest<TypeConfig>>>(body),
-        Kind::Vote => read::<Sealed<VoteRequest<u64>>>(body),
-        Kind::Snapshot => read::<Sealed<InstallSnapshotRequest<TypeConfig>>>(body),
+        Kind::Append => read::<Envelope<AppendEntriesRequest<TypeConfig>>>(body),
+        Kind::Vote => read::<Envelope<VoteRequest<u64>>>(body),
+        Kind::Snapshot => read::<Envelope<InstallSnapshotRequest<TypeConfig>>>(body),
         Kind::Propose => read::<Propose>(body),
-        Kind::Join => Ok(decode_grown::<Join, Release>("join", body).map(drop)?),
+        Kind::Join => Ok(decode_extended::<Join, Release>("join", body).map(drop)?),
         Kind::Status => Ok(()),
     }
 }
@@ -115,10 +115,7 @@ pub enum ServeError {
     Malformed(String),
     /// The body is larger than any valid message.
     #[error("a control message is {bytes} bytes, the limit is {max}")]
-    TooLarge {
-        bytes: u64,
-        max: u64,
-    },
+    TooLarge { bytes: u64, max: u64 },
     /// The sender belongs to another cluster, or this node to none yet.
     #[error("this node belongs to {ours}, but the message is for {theirs}")]
     OtherCluster {
@@ -151,14 +148,14 @@ impl From<CodecError> for ServeError {
 
 /// A message between members, with its cluster id and its recipient.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Sealed<T> {
+pub(super) struct Envelope<T> {
     pub(super) cluster: u128,
     pub(super) to: NodeId,
     pub(super) message: T,
 }
 
 /// The body of [`Kind::Propose`]. The recipient never forwards it again; the sender retries instead.
-pub(super) type Propose = Sealed<Entry>;
+pub(super) type Propose = Envelope<Entry>;
 
 /// The answer to [`Kind::Propose`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -178,20 +175,20 @@ pub(super) struct Join {
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     pub(super) directory: u128,
-    pub(super) opening: u128,
+    pub(super) boot_id: u128,
     pub(super) addresses: Addresses,
     pub(super) zone: String,
     pub(super) weight: u32,
     /// A follower has forwarded this request, so it must not be forwarded again.
-    pub(super) handed_on: bool,
-    pub(super) openings: Openings,
+    pub(super) forwarded: bool,
+    pub(super) boot_ids: BootIds,
 }
 
 /// The answer to [`Kind::Join`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Joined {
     /// The node is admitted.
-    In { cluster: u128, incarnation: Incarnation },
+    Admitted { cluster: u128, incarnation: Incarnation },
     /// The node is rejected permanently.
     Refused(Refused),
     /// The node should retry, for this reason.
@@ -219,14 +216,14 @@ pub(super) struct Status {
 }
 
 /// Requests the status of the node at `address`.
-pub(super) async fn ask_status(
+pub(super) async fn request_status(
     wire: &dyn Wire,
     address: &str,
     limit: Duration,
 ) -> Result<(Status, Process), WireError> {
     let answer = timeout(limit, wire.call(address, Kind::Status, Vec::new(), limit)).await;
     let body = answer.unwrap_or(Err(WireError::Timeout))?;
-    decode_grown("status", &body)
+    decode_extended("status", &body)
         .map_err(|error| WireError::Broken { address: address.to_owned(), reason: error.to_string() })
 }
 
@@ -242,7 +239,7 @@ pub(super) struct Process {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
     /// The random id of this start of the process.
-    pub(super) opening: u128,
+    pub(super) boot_id: u128,
     /// The highest feature level that the release supports.
     pub(super) level: u32,
 }

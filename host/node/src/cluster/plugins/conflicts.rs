@@ -37,9 +37,13 @@ impl Conflicts {
     }
 
     /// Sets the resolver of each given keyspace as its own shadow, if a sample is due and no other shadow runs.
-    pub(super) fn ask_for(&self, settings: &mut Arc<Settings>, code: impl Iterator<Item = (KeyspaceId, ResolverHash)>) {
+    pub(super) fn request_samples(
+        &self,
+        settings: &mut Arc<Settings>,
+        resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>,
+    ) {
         let (all, now) = (self.lock(), Instant::now());
-        for (keyspace, active) in code {
+        for (keyspace, active) in resolvers {
             let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
             if is_due && !settings.get(&keyspace).is_some_and(|shadow| shadow.runs) {
                 Arc::make_mut(settings).insert(keyspace, Shadow { active, candidate: active, runs: true });
@@ -48,7 +52,7 @@ impl Conflicts {
     }
 
     /// Keeps the last conflict of a trial, if a sample is due.
-    pub(super) fn note(&self, trial: &Trial) {
+    pub(super) fn record(&self, trial: &Trial) {
         let (mut all, now) = (self.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
             return;

@@ -36,7 +36,7 @@ pub(super) async fn fetch(
     let mut bytes: Vec<u8> = Vec::new();
     let mut reason = "no other member has it".to_owned();
     for address in addresses.iter().cycle().take(addresses.len() * ROUNDS) {
-        match go_on(source, address, hash, total, &mut bytes, &mut progress).await {
+        match resume(source, address, hash, total, &mut bytes, &mut progress).await {
             Ok(()) if blake3::hash(&bytes) == blake3::Hash::from(hash.0) => return Ok(bytes),
             Ok(()) => {
                 // The corrupt chunk may be from any member, so start over.
@@ -51,7 +51,7 @@ pub(super) async fn fetch(
 
 /// Fetches a component of unknown size, up to `bytes_max`. It requests the size from a member, and then the whole
 /// component from that member.
-pub(super) async fn fetch_unannounced(
+pub(super) async fn fetch_unsized(
     source: &dyn Source,
     addresses: &[String],
     hash: ResolverHash,
@@ -75,7 +75,7 @@ pub(super) async fn fetch_unannounced(
     Err(reason)
 }
 
-async fn go_on(
+async fn resume(
     source: &dyn Source,
     address: &str,
     hash: ResolverHash,
@@ -153,12 +153,12 @@ mod tests {
 
     #[tokio::test]
     async fn corrupt_or_missing_data_from_a_member_is_rejected() {
-        for liar in ["lies", "shorter", "empty", "floods", "gone"] {
-            let fetched = fetch_from(&Members::default(), &[liar, "honest"]).await;
-            assert_eq!(fetched.as_deref(), Ok(WHOLE), "{liar}");
+        for faulty in ["lies", "shorter", "empty", "floods", "gone"] {
+            let fetched = fetch_from(&Members::default(), &[faulty, "honest"]).await;
+            assert_eq!(fetched.as_deref(), Ok(WHOLE), "{faulty}");
             let members = Members::default();
-            let reason = fetch_from(&members, &[liar]).await.unwrap_err();
-            assert!(reason.starts_with(liar), "{reason}");
+            let reason = fetch_from(&members, &[faulty]).await.unwrap_err();
+            assert!(reason.starts_with(faulty), "{reason}");
             assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "retries are bounded");
         }
         assert_eq!(fetch_from(&Members::default(), &[]).await, Err("no other member has it".to_owned()));
@@ -167,15 +167,15 @@ mod tests {
     #[tokio::test]
     async fn a_component_of_unknown_size_uses_the_size_that_each_member_reports() {
         let hash = ResolverHash(*blake3::hash(WHOLE).as_bytes());
-        for liar in ["lies", "shorter", "empty", "floods", "boasts", "breaks", "gone"] {
+        for faulty in ["lies", "shorter", "empty", "floods", "boasts", "breaks", "gone"] {
             let members = Members::default();
-            let addresses = [liar.to_owned(), "honest".to_owned()];
-            let fetched = fetch_unannounced(&members, &addresses, hash, WHOLE.len() as u64).await;
-            assert_eq!(fetched.as_deref(), Ok(WHOLE), "{liar}");
-            let reason = fetch_unannounced(&members, &addresses[..1], hash, 1 << 20).await.unwrap_err();
-            assert!(reason.starts_with(liar), "{reason}");
+            let addresses = [faulty.to_owned(), "honest".to_owned()];
+            let fetched = fetch_unsized(&members, &addresses, hash, WHOLE.len() as u64).await;
+            assert_eq!(fetched.as_deref(), Ok(WHOLE), "{faulty}");
+            let reason = fetch_unsized(&members, &addresses[..1], hash, 1 << 20).await.unwrap_err();
+            assert!(reason.starts_with(faulty), "{reason}");
         }
-        let too_large = fetch_unannounced(&Members::default(), &["honest".to_owned()], hash, 23).await;
+        let too_large = fetch_unsized(&Members::default(), &["honest".to_owned()], hash, 23).await;
         assert_eq!(too_large, Err("honest: the plugin has 24 bytes there, the limit is 23".to_owned()));
     }
 

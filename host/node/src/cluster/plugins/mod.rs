@@ -11,15 +11,15 @@
 
 mod conflicts;
 mod shadows;
-mod shelf;
+mod registry;
 mod states;
 mod fetch;
-mod keeper;
+mod reconcile;
 
 pub use fetch::Source;
-pub use keeper::keep;
+pub use reconcile::reconcile_plugins;
+pub use registry::{LocalStatus, PluginError, PluginInfo, Plugins, Progress, Upload};
 pub use shadows::Shadows;
-pub use shelf::{About, Local, PluginError, Plugins, Progress, Upload};
 pub use states::Unreadable;
 
 use mks_logic::port::ResolverHash;

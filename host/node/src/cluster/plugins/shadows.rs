@@ -10,8 +10,8 @@ use arc_swap::ArcSwap;
 use mks_logic::cluster::{Shadows as Settings, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{DataTypes, Resolve, ResolverHash};
-use mks_logic::protocol::job::{AskJob, Question, Told};
-use mks_logic::replica::shadow::{Book, Called, Page, Trial};
+use mks_logic::protocol::job::{PluginInput, PluginJob, PluginOutput};
+use mks_logic::replica::shadow::{Called, Trial, TrialLog, TrialReport};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -24,59 +24,59 @@ const TRIALS_MAX: usize = 16;
 /// The size limit of all queued trials. A single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// After a candidate has failed, its trials are skipped for this long.
-const REST: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 
 /// Calls plugins in a dry run, whose results affect no data.
-pub trait Rehearse: Resolve + DataTypes {}
+pub trait DryRunner: Resolve + DataTypes {}
 
-impl<T: Resolve + DataTypes> Rehearse for T {}
+impl<T: Resolve + DataTypes> DryRunner for T {}
 
 /// Runs plugins on trial beside the active ones, and records the differences.
 #[expect(missing_debug_implementations, reason = "the plugin runner has none")]
 pub struct Shadows {
-    code: Arc<dyn Rehearse>,
+    runner: Arc<dyn DryRunner>,
     settings: ArcSwap<Settings>,
     /// `None` while no keyspace has a shadow.
     queue: Mutex<Option<SyncSender<Trial>>>,
-    desk: Arc<Desk>,
+    shared: Arc<Shared>,
     /// The latest conflicts of all keyspaces.
     pub conflicts: Conflicts,
 }
 
 /// The state that is shared with the shadow thread.
 #[derive(Default)]
-struct Desk {
-    book: Mutex<Book>,
+struct Shared {
+    results: Mutex<TrialLog>,
     waiting_bytes: AtomicUsize,
 }
 
-impl Desk {
-    fn book(&self) -> MutexGuard<'_, Book> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+impl Shared {
+    fn results(&self) -> MutexGuard<'_, TrialLog> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Shadows {
     /// `runner` calls the candidates. It must not count their failures towards a quarantine.
     #[must_use]
-    pub fn new(code: Arc<dyn Rehearse>) -> Self {
+    pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
-            code,
+            runner,
             settings: ArcSwap::default(),
             queue: Mutex::default(),
-            desk: Arc::default(),
+            shared: Arc::default(),
             conflicts: Conflicts::default(),
         }
     }
 
     /// Updates the shadows from the cluster state, and starts or stops the thread as needed.
-    pub fn learn(&self, state: &State) {
+    pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
         if settings == **self.settings.load() {
             return;
         }
-        self.desk.book().turn(&settings);
+        self.shared.results().set_shadows(&settings);
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         *queue = match (queue.take(), settings.is_empty()) {
             (_, true) => None,
@@ -92,33 +92,33 @@ impl Shadows {
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
-        self.conflicts.ask_for(&mut settings, resolvers);
+        self.conflicts.request_samples(&mut settings, resolvers);
         settings
     }
 
     /// Queues trials. A trial that does not fit into the queue is counted as dropped.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
-            self.conflicts.note(&trial);
+            self.conflicts.record(&trial);
             if trial.shadow.candidate == trial.shadow.active {
                 continue;
             }
-            if let Some(trial) = self.refused(trial) {
-                self.desk.book().pass_over(&trial);
+            if let Some(trial) = self.try_enqueue(trial) {
+                self.shared.results().record_dropped(&trial);
             }
         }
     }
 
     /// Queues a trial with the input and result of a read's plugin call, if the keyspace has a shadow.
-    pub fn offer_read(&self, settings: &Settings, job: &AskJob, told: &Told) {
-        let trial = match (&job.question, told) {
-            (Question::Merge(siblings), Told::Merge(Ok(merged))) => {
-                Trial::by_value(settings, job.code, &job.key, siblings, merged)
+    pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
+        let trial = match (&job.input, output) {
+            (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
+                Trial::by_value(settings, job.plugin, &job.key, siblings, merged)
             }
-            (Question::View { states, text }, Told::View(Ok(answer))) => {
+            (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) => {
                 let (states, question, answer) = (states.clone(), text.clone(), answer.clone());
                 let called = || Called::Question { states, question, answer };
-                Trial::by_type(settings, job.code, &job.key, called)
+                Trial::by_type(settings, job.plugin, &job.key, called)
             }
             _ => None,
         };
@@ -127,20 +127,20 @@ impl Shadows {
 
     /// The trial results of a keyspace's candidate.
     #[must_use]
-    pub fn page(&self, keyspace: KeyspaceId) -> Option<Page> {
-        self.desk.book().of(keyspace).cloned()
+    pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
+        self.shared.results().of(keyspace).cloned()
     }
 
     /// Queues a trial, or returns it if the queue is full or the thread is not running.
-    fn refused(&self, trial: Trial) -> Option<Trial> {
+    fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
-        if self.desk.waiting_bytes.load(Relaxed) + bytes > WAITING_BYTES_MAX {
+        if self.shared.waiting_bytes.load(Relaxed) + bytes > WAITING_BYTES_MAX {
             return Some(trial);
         }
-        self.desk.waiting_bytes.fetch_add(bytes, Relaxed);
+        self.shared.waiting_bytes.fetch_add(bytes, Relaxed);
         let refused = queue.try_send(trial).err()?;
-        self.desk.waiting_bytes.fetch_sub(bytes, Relaxed);
+        self.shared.waiting_bytes.fetch_sub(bytes, Relaxed);
         Some(match refused {
             std::sync::mpsc::TrySendError::Full(trial) | std::sync::mpsc::TrySendError::Disconnected(trial) => trial,
         })
@@ -148,31 +148,31 @@ impl Shadows {
 
     fn start(&self) -> Option<SyncSender<Trial>> {
         let (sender, queue) = sync_channel(TRIALS_MAX);
-        let (code, desk) = (Arc::clone(&self.code), Arc::clone(&self.desk));
-        let thread = thread::Builder::new().name("mks-shadow".into()).spawn(move || run(&*code, &desk, &queue));
+        let (runner, shared) = (Arc::clone(&self.runner), Arc::clone(&self.shared));
+        let thread = thread::Builder::new().name("mks-shadow".into()).spawn(move || run(&*runner, &shared, &queue));
         let thread = thread.inspect_err(|error| tracing::warn!(%error, "can't start the thread of shadow plugins"));
         thread.ok().map(|_| sender)
     }
 }
 
 /// Runs queued trials until the sender is dropped.
-fn run(code: &dyn Rehearse, desk: &Desk, queue: &Receiver<Trial>) {
-    let mut resting: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
+fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
+    let mut cooldowns: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
     while let Ok(trial) = queue.recv() {
-        desk.waiting_bytes.fetch_sub(trial.bytes(), Relaxed);
+        shared.waiting_bytes.fetch_sub(trial.bytes(), Relaxed);
         let (candidate, begin) = (trial.shadow.candidate, Instant::now());
-        resting.retain(|_, until| *until > begin);
-        if resting.contains_key(&candidate) || !code.has(candidate) {
-            desk.book().pass_over(&trial);
+        cooldowns.retain(|_, until| *until > begin);
+        if cooldowns.contains_key(&candidate) || !runner.has(candidate) {
+            shared.results().record_dropped(&trial);
             continue;
         }
-        let findings = trial.run(code, code);
+        let findings = trial.run(runner, runner);
         let took = begin.elapsed();
         if let Some(error) = &findings.failure {
             tracing::debug!(?candidate, %error, "a shadow plugin failed; nothing depends on it");
-            resting.insert(candidate, Instant::now() + REST);
+            cooldowns.insert(candidate, Instant::now() + COOLDOWN);
         }
-        desk.book().note(&trial, findings, wall_ms());
+        shared.results().record(&trial, findings, wall_ms());
         thread::sleep(took);
     }
 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     impl Resolve for Candidate {
-        fn settle(&self, _: ResolverHash, _: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        fn resolve(&self, _: ResolverHash, _: &Columns) -> Result<Vec<Verdict>, ResolveError> {
             Err(ResolveError::Failed("not used by these tests".into()))
         }
 
@@ -237,13 +237,13 @@ mod tests {
     fn shadows(candidate: &Arc<Candidate>) -> Shadows {
         let shadows = Shadows::new(Arc::clone(candidate) as _);
         let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, candidate: CANDIDATE, runs: true })]);
-        shadows.desk.book().turn(&settings);
+        shadows.shared.results().set_shadows(&settings);
         *shadows.queue.lock().unwrap() = shadows.start();
         shadows.settings.store(Arc::new(settings));
         shadows
     }
 
-    fn read(shadows: &Shadows, code: ResolverHash, merged: Merged) {
+    fn read(shadows: &Shadows, plugin: ResolverHash, merged: Merged) {
         let mut versions = Columns::default();
         (0..2).for_each(|n| {
             versions.row(Dot { node: NodeId(n), incarnation: Incarnation(1), counter: 1 }, n, 1, false, n)
@@ -251,12 +251,12 @@ mod tests {
         versions.close();
         let siblings = Siblings { key: "k".into(), versions, values: vec!["a".into(), "b".into()] };
         let key = Key { keyspace: KEYSPACE, partition_key: "k".into(), sort_key: "".into() };
-        let job = AskJob { job: JobId(1), key, code, question: Question::Merge(Box::new(siblings)), until: 0 };
-        shadows.offer_read(&shadows.settings.load(), &job, &Told::Merge(Ok(merged)));
+        let job = PluginJob { job: JobId(1), key, plugin, input: PluginInput::Merge(Box::new(siblings)), until: 0 };
+        shadows.offer_read(&shadows.settings.load(), &job, &PluginOutput::Merge(Ok(merged)));
     }
 
-    fn figures(shadows: &Shadows) -> mks_logic::replica::shadow::Figures {
-        shadows.page(KEYSPACE).unwrap().figures
+    fn stats(shadows: &Shadows) -> mks_logic::replica::shadow::TrialStats {
+        shadows.report(KEYSPACE).unwrap().stats
     }
 
     fn until(what: impl Fn() -> bool) {
@@ -272,17 +272,17 @@ mod tests {
         let candidate = Arc::new(Candidate::default());
         let shadows = shadows(&candidate);
         read(&shadows, CANDIDATE, Merged::Kept(vec![1]));
-        assert_eq!(figures(&shadows), mks_logic::replica::shadow::Figures::default(), "the resolver has changed");
+        assert_eq!(stats(&shadows), mks_logic::replica::shadow::TrialStats::default(), "the resolver has changed");
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         until(|| candidate.asked.load(Relaxed) == 1);
         (0..TRIALS_MAX + 3).for_each(|_| read(&shadows, ACTIVE, Merged::Kept(vec![0])));
-        assert_eq!(figures(&shadows).dropped, 3);
+        assert_eq!(stats(&shadows).dropped, 3);
         candidate.may_answer.store(true, Relaxed);
-        until(|| figures(&shadows).conflicts == 1 + TRIALS_MAX as u64);
-        assert_eq!((figures(&shadows).differs, figures(&shadows).failures), (1, 0));
-        assert_eq!(shadows.desk.waiting_bytes.load(Relaxed), 0);
+        until(|| stats(&shadows).conflicts == 1 + TRIALS_MAX as u64);
+        assert_eq!((stats(&shadows).differs, stats(&shadows).failures), (1, 0));
+        assert_eq!(shadows.shared.waiting_bytes.load(Relaxed), 0);
         read(&shadows, ACTIVE, Merged::Value(vec![0; WAITING_BYTES_MAX].into()));
-        assert_eq!(figures(&shadows).dropped, 4, "an oversized trial is dropped too");
+        assert_eq!(stats(&shadows).dropped, 4, "an oversized trial is dropped too");
     }
 
     #[test]
@@ -294,10 +294,10 @@ mod tests {
         for _ in 0..10 {
             read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         }
-        until(|| figures(&shadows).conflicts + figures(&shadows).dropped == 10);
-        let now = figures(&shadows);
+        until(|| stats(&shadows).conflicts + stats(&shadows).dropped == 10);
+        let now = stats(&shadows);
         assert!(now.failures == now.conflicts && now.conflicts <= 2 && now.differs == 0, "{now:?}");
-        assert!(shadows.page(KEYSPACE).unwrap().failure.unwrap().contains("injected failure"));
+        assert!(shadows.report(KEYSPACE).unwrap().failure.unwrap().contains("injected failure"));
     }
 
     #[test]
@@ -305,9 +305,9 @@ mod tests {
         let candidate = Arc::new(Candidate::default());
         let shadows = shadows(&candidate);
         assert_eq!(Arc::strong_count(&candidate), 3, "the thread holds a reference");
-        shadows.learn(&State::default());
+        shadows.update(&State::default());
         until(|| Arc::strong_count(&candidate) == 2);
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
-        assert!(shadows.page(KEYSPACE).is_none() && shadows.settings.load().is_empty());
+        assert!(shadows.report(KEYSPACE).is_none() && shadows.settings.load().is_empty());
     }
 }

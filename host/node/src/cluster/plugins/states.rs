@@ -1,6 +1,6 @@
 //! Checks that another version of a data type can read the stored values, before a keyspace switches to it.
 
-use super::shelf::Plugins;
+use super::registry::Plugins;
 use mks_logic::model::id::{Key, KeyspaceId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// The most values that the check reads.
 const VALUES_MAX: usize = 200;
 /// The most store lookups that the check makes to find values.
-const LOOKS_MAX: usize = 50_000;
+const LOOKUPS_MAX: usize = 50_000;
 /// The time limit of the check. An operator is waiting for the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -35,7 +35,7 @@ impl Plugins {
     ) -> Result<usize, Unreadable> {
         let until = Instant::now() + TIME_MAX;
         // A read error of the store is ignored here, because the node reports it elsewhere.
-        let records = sample(store, keyspace, PartitionId(0), (VALUES_MAX, LOOKS_MAX)).unwrap_or_default();
+        let records = sample(store, keyspace, PartitionId(0), (VALUES_MAX, LOOKUPS_MAX)).unwrap_or_default();
         let mut tried = 0;
         for (key, record) in records.into_iter().take_while(|_| Instant::now() < until) {
             let versions = Record::decode(&record).map(Record::into_versions).unwrap_or_default();
@@ -46,7 +46,7 @@ impl Plugins {
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
                 // The node is busy or can't run the plugin. That says nothing about the value.
-                Err(TypeError::NoRoom(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
+                Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }
         }

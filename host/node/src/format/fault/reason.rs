@@ -17,7 +17,7 @@ pub enum Retry {
     /// A write may have happened. A retry with the same request id is applied only once.
     SameId,
     /// The change may still happen. The client should check before it retries.
-    Look,
+    CheckFirst,
 }
 
 impl Retry {
@@ -29,7 +29,7 @@ impl Retry {
             Self::Yes => "yes",
             Self::Elsewhere => "other node",
             Self::SameId => "same id",
-            Self::Look => "look first",
+            Self::CheckFirst => "look first",
         }
     }
 }
@@ -135,7 +135,7 @@ reasons! {
         "If it lasts, `/ready` says what the node waits for.", from(OpError::NotAdmitted);
     /// A request with this request id is still running.
     UnderWay = "UNDER_WAY", Aborted, CONFLICT, SameId,
-        "Send it again later to get the outcome.", from(OpError::UnderWay);
+        "Send it again later to get the outcome.", from(OpError::InProgress);
     /// The node's clock is too far off for a write.
     ClockOff = "CLOCK_OFF", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "Correct the clock of the node (NTP).", from(OpError::ClockOff { .. });
@@ -156,14 +156,14 @@ reasons! {
         "Read the key, and write with the context of that answer.", from(OpError::TooManySiblings { .. });
     /// In a causal keyspace: the owner that coordinates the write can't store it.
     OwnerRefused = "OWNER_REFUSED", Unavailable, SERVICE_UNAVAILABLE, Yes,
-        "Remove the cause that the message names.", from(OpError::NotNamed { .. });
+        "Remove the cause that the message names.", from(OpError::NoDot { .. });
     /// The data type of the keyspace refuses the operation or the question.
     OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
         "Correct what the message names.", from(OpError::Type { error: TypeError::Refused(_) });
     /// The data type of the keyspace failed, took too long, or is not on this node. Nothing was written.
     DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
-        from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoRoom(_) | TypeError::Failed(_) });
+        from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoSpace(_) | TypeError::Failed(_) });
     /// A keyspace of that name exists, or a plugin of that name and version with other content.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";
@@ -177,7 +177,7 @@ reasons! {
     NoLeader = "NO_LEADER", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the nodes that are down.";
     /// The change was not confirmed in time.
-    Unconfirmed = "UNCONFIRMED", DeadlineExceeded, GATEWAY_TIMEOUT, Look,
+    Unconfirmed = "UNCONFIRMED", DeadlineExceeded, GATEWAY_TIMEOUT, CheckFirst,
         "`mks epoch` shows whether it has happened.";
     /// No member has that id.
     UnknownNode = "UNKNOWN_NODE", NotFound, NOT_FOUND, No,
@@ -186,7 +186,7 @@ reasons! {
     StalePlan = "STALE_PLAN", Aborted, CONFLICT, No,
         "Make a new plan.";
     /// The node is joining, up, leaving or dead, and the change does not fit that.
-    Standing = "STANDING", FailedPrecondition, CONFLICT, No,
+    WrongMemberState = "STANDING", FailedPrecondition, CONFLICT, No,
         "`mks node list` shows the state of each node.";
     /// A node that was declared dead answers gossip.
     NodeAlive = "NODE_ALIVE", FailedPrecondition, CONFLICT, No,
@@ -226,7 +226,7 @@ reasons! {
     RateLimited = "RATE_LIMITED", ResourceExhausted, TOO_MANY_REQUESTS, Yes,
         "Send less, or raise the limit with `mks user alter`.";
     /// A bug, here or in another node, or a disk that did not take a plugin.
-    Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, Look,
+    Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, CheckFirst,
         "Look at the log of the node.";
 }
 
@@ -239,7 +239,7 @@ impl Reason {
 
     /// Whether the same request may succeed a moment later, through the same node.
     #[must_use]
-    pub const fn passes(self) -> bool {
+    pub const fn is_transient(self) -> bool {
         matches!(self.retry(), Retry::Yes)
     }
 }

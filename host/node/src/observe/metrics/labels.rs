@@ -102,9 +102,9 @@ impl Outcome {
                 | OpError::NoOwner
                 | OpError::NotUpgraded { .. }
                 | OpError::ClockOff { .. }
-                | OpError::NotNamed { .. },
+                | OpError::NoDot { .. },
             ) => Self::Unavailable,
-            Err(OpError::UnderWay) => Self::UnderWay,
+            Err(OpError::InProgress) => Self::UnderWay,
             Err(OpError::Type { error: TypeError::Refused(_) }) => Self::Invalid,
             Err(OpError::Type { .. }) => Self::TypeFailed,
             Err(OpError::TooManySiblings { .. }) => Self::TooManySiblings,

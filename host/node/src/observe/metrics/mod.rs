@@ -6,10 +6,10 @@
 mod format;
 mod histogram;
 mod labels;
-mod mending;
+mod repair;
 mod scrape;
 mod scrub;
-mod seals;
+mod gc;
 mod shadows;
 mod sync;
 
@@ -25,7 +25,7 @@ use histogram::Histogram;
 use labels::{Labels, each};
 use mks_logic::cluster::State;
 use mks_logic::cluster::gossip::Dropped;
-use mks_logic::node::{Figures, ScrubFigures, Sealing, SyncFigures};
+use mks_logic::node::{GcProgress, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Store;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::operation::OperationKind;
@@ -47,21 +47,21 @@ pub struct Metrics {
     latency: [Histogram; OperationKind::ALL.len()],
     malformed: [Counter; Surface::ALL.len()],
     gossip_dropped: [Counter; DropReason::ALL.len()],
-    gossip_disbelieved: [Counter; Dropped::ALL.len()],
+    gossip_rejected: [Counter; Dropped::ALL.len()],
     gossip_sent: Counter,
     gossip_received: Counter,
     peer_frames_sent: Counter,
     peer_frames_received: Counter,
     peer_messages_sent: Counter,
     peer_messages_received: Counter,
-    restamps: Counter,
+    retimestamps: Counter,
     forwards: Counter,
     records_fetched: Counter,
     hedges: Counter,
-    mending: mending::Counters,
+    repair: repair::Counters,
     sync: sync::Counters,
     scrub: scrub::Counters,
-    seals: seals::Counters,
+    gc: gc::Counters,
     forks: Counter,
     peer_messages_dropped: Counter,
     commits: Histogram,
@@ -97,7 +97,7 @@ impl Metrics {
             gossip_dropped: family(r, "gossip_dropped", "Gossip datagrams dropped, by reason", DropReason::ALL, |d| {
                 [("reason", d.name())]
             }),
-            gossip_disbelieved: family(
+            gossip_rejected: family(
                 r,
                 "gossip_disbelieved",
                 "Authenticated gossip datagrams rejected: unknown sender or invalid content",
@@ -114,7 +114,7 @@ impl Metrics {
                 "peer_messages_received",
                 "Messages in frames received from other nodes",
             ),
-            restamps: counter(r, "restamps", "Writes sent again, because their key had a later timestamp"),
+            retimestamps: counter(r, "restamps", "Writes sent again, because their key had a later timestamp"),
             forwards: counter(r, "forwards", "Requests forwarded to an owner of their key"),
             records_fetched: counter(
                 r,
@@ -122,10 +122,10 @@ impl Metrics {
                 "Whole records fetched from other owners because digests differed",
             ),
             hedges: counter(r, "hedges", "Reads that were sent to all owners because answers were late"),
-            mending: mending::Counters::new(r),
+            repair: repair::Counters::new(r),
             sync: sync::Counters::new(r),
             scrub: scrub::Counters::new(r),
-            seals: seals::Counters::new(r),
+            gc: gc::Counters::new(r),
             forks: counter(
                 r,
                 "peer_forks",
@@ -208,30 +208,30 @@ impl Metrics {
     }
 
     /// Adds the increase of the logic's statistics from `before` to `now`.
-    pub fn logic(&self, before: Figures, now: Figures) {
-        self.restamps.inc_by(now.restamps - before.restamps);
+    pub fn logic(&self, before: Stats, now: Stats) {
+        self.retimestamps.inc_by(now.retimestamps - before.retimestamps);
         self.forwards.inc_by(now.forwards - before.forwards);
         self.records_fetched.inc_by(now.records_fetched - before.records_fetched);
         self.hedges.inc_by(now.hedges - before.hedges);
-        self.malformed[Surface::Peer as usize].inc_by(now.nonsense - before.nonsense);
+        self.malformed[Surface::Peer as usize].inc_by(now.invalid_messages - before.invalid_messages);
         self.forks.inc_by(now.forks - before.forks);
-        raise(&self.gossip_disbelieved, before.gossip_dropped, now.gossip_dropped);
-        self.mending.add(before, now);
+        add_deltas(&self.gossip_rejected, before.gossip_dropped, now.gossip_dropped);
+        self.repair.add(before, now);
     }
 
     /// Updates the anti-entropy metrics with the change from `before` to `now`.
-    pub fn sync(&self, before: SyncFigures, now: SyncFigures) {
+    pub fn sync(&self, before: SyncStats, now: SyncStats) {
         self.sync.add(before, now);
     }
 
     /// Updates the scrub metrics with the change from `before` to `now`.
-    pub fn scrub(&self, before: ScrubFigures, now: ScrubFigures) {
+    pub fn scrub(&self, before: ScrubStats, now: ScrubStats) {
         self.scrub.add(before, now);
     }
 
     /// Updates the tombstone GC metrics from the cluster state and this node's progress.
-    pub fn seals(&self, state: &State, sealing: &Sealing) {
-        self.seals.set(state, sealing);
+    pub fn gc(&self, state: &State, progress: &GcProgress) {
+        self.gc.set(state, progress);
     }
 
     /// Counts a message that was dropped because the queue to its peer was full.
@@ -245,8 +245,8 @@ impl Metrics {
     }
 
     /// Counts a connection as open until the guard is dropped.
-    pub(crate) fn connection(&self, surface: Surface) -> Open {
-        Open::new(&self.connections[surface as usize])
+    pub(crate) fn connection(&self, surface: Surface) -> GaugeGuard {
+        GaugeGuard::new(&self.connections[surface as usize])
     }
 
     /// Counts a connection that was refused because too many were open.
@@ -255,8 +255,8 @@ impl Metrics {
     }
 
     /// Counts a `Kv.Session` stream as open until the guard is dropped.
-    pub(crate) fn session(&self) -> Open {
-        Open::new(&self.sessions)
+    pub(crate) fn session(&self) -> GaugeGuard {
+        GaugeGuard::new(&self.sessions)
     }
 
     /// The number of open `Kv.Session` streams.
@@ -301,16 +301,16 @@ impl Metrics {
 
 /// A guard that increments a gauge, and decrements it when dropped.
 #[derive(Debug)]
-pub(crate) struct Open(Gauge<u64, AtomicU64>);
+pub(crate) struct GaugeGuard(Gauge<u64, AtomicU64>);
 
-impl Open {
+impl GaugeGuard {
     fn new(gauge: &Gauge<u64, AtomicU64>) -> Self {
         gauge.inc();
         Self(gauge.clone())
     }
 }
 
-impl Drop for Open {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -387,7 +387,7 @@ fn commits(registry: &mut Registry) -> Histogram {
 }
 
 /// Increments each counter by the difference between its values in `now` and `before`.
-fn raise<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N]) {
+fn add_deltas<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N]) {
     for (counter, (now, before)) in counters.iter().zip(now.into_iter().zip(before)) {
         counter.inc_by(now - before);
     }

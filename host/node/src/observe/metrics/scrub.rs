@@ -1,8 +1,8 @@
 //! Metrics of scrub.
 
 use super::scrape::{Sample, SampleKind};
-use super::{counter, family, gauge, raise};
-use mks_logic::node::{DiskFault, FaultKind, ScrubFigures};
+use super::{add_deltas, counter, family, gauge};
+use mks_logic::node::{DiskFault, FaultKind, ScrubStats};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -10,8 +10,8 @@ use std::sync::atomic::AtomicU64;
 
 const KINDS: [FaultKind; 3] = [FaultKind::Damaged, FaultKind::Altered, FaultKind::Unreadable];
 
-fn by_kind(figures: ScrubFigures) -> [u64; KINDS.len()] {
-    [figures.damaged, figures.altered, figures.unreadable]
+fn by_kind(stats: ScrubStats) -> [u64; KINDS.len()] {
+    [stats.damaged, stats.altered, stats.unreadable]
 }
 
 pub(super) struct Counters {
@@ -19,7 +19,7 @@ pub(super) struct Counters {
     passes: Counter,
     records: Counter,
     bytes: Counter,
-    mended: Counter,
+    restored: Counter,
     waiting: Gauge<u64, AtomicU64>,
     done: Gauge<u64, AtomicU64>,
     partitions: Gauge<u64, AtomicU64>,
@@ -39,7 +39,7 @@ impl Counters {
             passes: counter(r, "scrub_passes", "Completed passes over all records of this node"),
             records: counter(r, "scrub_records", "Records checked"),
             bytes: counter(r, "scrub_bytes", "Size of the records checked, bytes"),
-            mended: counter(r, "scrub_mended", "Damaged records restored from other owners"),
+            restored: counter(r, "scrub_mended", "Damaged records restored from other owners"),
             waiting: gauge(
                 r,
                 "scrub_waiting",
@@ -51,12 +51,12 @@ impl Counters {
     }
 
     /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
-    pub(super) fn add(&self, before: ScrubFigures, now: ScrubFigures) {
-        raise(&self.faults, by_kind(before), by_kind(now));
+    pub(super) fn add(&self, before: ScrubStats, now: ScrubStats) {
+        add_deltas(&self.faults, by_kind(before), by_kind(now));
         self.passes.inc_by(now.passes - before.passes);
         self.records.inc_by(now.records - before.records);
         self.bytes.inc_by(now.bytes - before.bytes);
-        self.mended.inc_by(now.mended - before.mended);
+        self.restored.inc_by(now.restored - before.restored);
         self.waiting.set(now.waiting);
         self.done.set(now.partitions_done);
         self.partitions.set(now.partitions);
@@ -74,7 +74,7 @@ pub(crate) fn disk_faults(faults: &[DiskFault]) -> Vec<Sample> {
             ("partition", fault.place.partition.0.to_string()),
             ("bucket", fault.place.bucket.to_string()),
             ("key", fault.key.map_or_else(String::new, |key| format!("{key:016x}"))),
-            ("mended", fault.mended_ms.is_some().to_string()),
+            ("mended", fault.restored_ms.is_some().to_string()),
         ],
         value: fault.found_ms as f64 / 1e3,
     };

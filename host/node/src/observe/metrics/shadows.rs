@@ -3,12 +3,12 @@
 use super::scrape::{Sample, SampleKind};
 use crate::cluster::plugins::Shadows;
 use mks_logic::cluster::State;
-use mks_logic::replica::shadow::Figures;
+use mks_logic::replica::shadow::TrialStats;
 
 /// The name and help text of a counter, and the function that reads its value.
-type Figure = (&'static str, &'static str, fn(&Figures) -> u64);
+type CounterSpec = (&'static str, &'static str, fn(&TrialStats) -> u64);
 
-const FIGURES: [Figure; 4] = [
+const COUNTERS: [CounterSpec; 4] = [
     ("shadow_conflicts", "Conflicts that were also sent to the shadow", |f| f.conflicts),
     ("shadow_differs", "Conflicts that the shadow resolved differently", |f| f.differs),
     ("shadow_failures", "Conflicts on which the shadow failed", |f| f.failures),
@@ -19,15 +19,15 @@ const FIGURES: [Figure; 4] = [
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {
-        let (Some(page), Some(named)) = (shadows.page(*keyspace), state.keyspaces.get(keyspace)) else { continue };
+        let (Some(page), Some(named)) = (shadows.report(*keyspace), state.keyspaces.get(keyspace)) else { continue };
         let plugin =
             state.plugins.get(&shadow.candidate).map_or_else(String::new, mks_logic::cluster::Plugin::full_name);
-        samples.extend(FIGURES.map(|(name, help, of)| Sample {
+        samples.extend(COUNTERS.map(|(name, help, of)| Sample {
             name: name.into(),
             help: help.into(),
             kind: SampleKind::Counter,
             labels: vec![("keyspace", named.name.clone()), ("plugin", plugin.clone())],
-            value: of(&page.figures) as f64,
+            value: of(&page.stats) as f64,
         }));
     }
     samples

@@ -1,7 +1,7 @@
 //! Metrics of anti-entropy.
 
-use super::{counter, family, gauge, raise};
-use mks_logic::node::SyncFigures;
+use super::{add_deltas, counter, family, gauge};
+use mks_logic::node::SyncStats;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -10,8 +10,8 @@ use std::sync::atomic::AtomicU64;
 /// The outcome labels of anti-entropy sessions, in the order of [`by_outcome`].
 const OUTCOMES: [&str; 4] = ["clean", "mended", "failed", "plugin_drift"];
 
-fn by_outcome(figures: SyncFigures) -> [u64; OUTCOMES.len()] {
-    [figures.clean, figures.mended, figures.failed, figures.plugin_drift]
+fn by_outcome(stats: SyncStats) -> [u64; OUTCOMES.len()] {
+    [stats.clean, stats.repaired, stats.failed, stats.plugin_drift]
 }
 
 pub(super) struct Counters {
@@ -51,8 +51,8 @@ impl Counters {
     }
 
     /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
-    pub(super) fn add(&self, before: SyncFigures, now: SyncFigures) {
-        raise(&self.sessions, by_outcome(before), by_outcome(now));
+    pub(super) fn add(&self, before: SyncStats, now: SyncStats) {
+        add_deltas(&self.sessions, by_outcome(before), by_outcome(now));
         self.bytes.inc_by(now.bytes - before.bytes);
         self.records_sent.inc_by(now.records_sent - before.records_sent);
         self.records_received.inc_by(now.records_received - before.records_received);

@@ -130,8 +130,8 @@ const fn verb(message: &Message) -> Option<&'static str> {
         Message::Write { .. } => Some("write"),
         Message::Read { .. } => Some("read"),
         Message::List { .. } => Some("list"),
-        Message::Keep { .. } => Some("hint"),
-        Message::Recall { .. } => Some("recall"),
+        Message::StoreHint { .. } => Some("hint"),
+        Message::Dedup { .. } => Some("recall"),
         Message::Forward { .. } => Some("forward"),
         _ => None,
     }

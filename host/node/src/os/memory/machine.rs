@@ -18,7 +18,7 @@ pub struct Machine {
 impl Machine {
     /// Reads the values for this process from the operating system.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         let (physical_bytes, groups) = (physical_bytes(), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
         let limit = group_limit(Path::new("/sys/fs/cgroup"), &groups);
         Self { physical_bytes, container_bytes: limit.filter(|limit| *limit < physical_bytes) }
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(group_limit(root.path(), "0::/\n"), None);
         // A container sees its own cgroup as the root, but `/proc/self/cgroup` has the group's path on the host.
         assert_eq!(group_limit(root.path(), "3:cpu:/a\n2:memory:/docker/1f\n"), Some(500));
-        assert!(Machine::here().physical_bytes > 64 << 20);
+        assert!(Machine::detect().physical_bytes > 64 << 20);
     }
 
     #[test]

@@ -16,7 +16,7 @@ impl SharedDigests {
 
     /// Updates the table with the current keyspaces and the largest replication factor of each.
     pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
-        self.with_digests(|table| table.learn(keyspaces));
+        self.with_digests(|table| table.set_keyspaces(keyspaces));
     }
 }
 

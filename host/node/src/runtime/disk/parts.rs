@@ -6,10 +6,10 @@ use crate::observe::metrics::Metrics;
 use crate::os::clock::NodeClock;
 use crate::runtime::event::Event;
 use mks_logic::index::digest::Digests;
-use mks_logic::index::dots::Mints;
+use mks_logic::index::dots::DotAllocator;
 use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
 use mks_logic::protocol::job::{Done, Job, Outcome};
-use mks_logic::replica::{Outlines, Ports};
+use mks_logic::replica::{MetaCache, Ports};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc;
@@ -27,11 +27,11 @@ pub struct DiskParts {
     pub partition_bits: u8,
     /// Records the size of each group commit.
     pub metrics: Arc<Metrics>,
-    pub outlines: Arc<dyn Outlines>,
+    pub meta_cache: Arc<dyn MetaCache>,
     /// The digests of the stored records, for anti-entropy.
     pub digests: Arc<dyn Digests>,
     /// Allocates the dots of new writes in causal keyspaces.
-    pub mints: Arc<Mints>,
+    pub dots: Arc<DotAllocator>,
     /// Resolvers on trial. They get a copy of each conflict after the keyspace's own resolver has resolved it.
     pub shadows: Arc<Shadows>,
     /// The clock of the logic, for the deadlines of plugin calls.
@@ -44,9 +44,9 @@ impl DiskParts {
     pub(super) fn ports(&self) -> Ports<'_> {
         Ports {
             store: &*self.store,
-            outlines: &*self.outlines,
+            meta_cache: &*self.meta_cache,
             digests: &*self.digests,
-            mints: &self.mints,
+            dots: &self.dots,
             resolve: &*self.resolve,
             types: &*self.types,
             partition_bits: self.partition_bits,

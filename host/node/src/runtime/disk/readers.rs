@@ -2,18 +2,18 @@
 
 use super::parts::{DiskParts, total_if_doubled};
 use crate::os::priority;
-use mks_logic::protocol::job::{Done, Job, Outcome, Told};
+use mks_logic::protocol::job::{Done, Job, Outcome, PluginOutput};
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, PoisonError};
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
-pub(super) const HANDED_READS_MAX: usize = 16;
+pub(super) const DISPATCH_READS_MAX: usize = 16;
 /// The most point reads that a reader reports to the event loop together.
 const GROUP_READS_MAX: usize = 64;
 
 /// The number of records that the store failed to read since the start of the process.
-static UNREAD: AtomicU64 = AtomicU64::new(0);
+static FAILED_READS: AtomicU64 = AtomicU64::new(0);
 
 /// Whether a job reads a single key. Such reads are short, so a reader takes and reports them in groups.
 pub(super) const fn is_point_read(job: &Job) -> bool {
@@ -30,7 +30,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
         }
         let done: Vec<Done> = group.into_iter().map(|job| job.run(parts.ports())).collect();
         let failed = done.iter().filter(|done| done.outcome.store_failed()).count();
-        if let Some(failed) = total_if_doubled(&UNREAD, failed as u64) {
+        if let Some(failed) = total_if_doubled(&FAILED_READS, failed as u64) {
             tracing::error!(failed, "records can't be read from the disk; this node does not serve them");
         }
         if !done.is_empty() && !parts.report(done) {
@@ -44,7 +44,7 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
     let queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
     let mut group = queue.recv().ok()?;
     while group.last().is_none_or(is_point_read)
-        && group.len() + HANDED_READS_MAX <= GROUP_READS_MAX
+        && group.len() + DISPATCH_READS_MAX <= GROUP_READS_MAX
         && let Ok(more) = queue.try_recv()
     {
         group.extend(more);
@@ -54,7 +54,7 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
 
 /// Serves [`mks_logic::protocol::job::Queue::Background`] at a lower priority until the node stops.
 pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
-    priority::step_back();
+    priority::lower();
     while queue.recv().is_ok_and(|job| parts.run(job)) {}
 }
 
@@ -64,22 +64,22 @@ pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
 }
 
 fn call_plugin(parts: &DiskParts, job: Job) -> bool {
-    let Job::Ask(call) = &job else { return parts.run(job) };
+    let Job::Plugin(call) = &job else { return parts.run(job) };
     // Without this check, a slow plugin would spend its time on expired requests and never catch up.
     if parts.clock.now().mono_us >= call.until {
-        let outcome = Outcome::Told(call.too_late());
+        let outcome = Outcome::Called(call.timed_out());
         return parts.report(vec![job.done(outcome)]);
     }
-    let told = call.ask(&*parts.types, &*parts.resolve);
-    if let Told::Merge(Err(error)) = &told {
-        tracing::debug!(code = ?call.code, %error, "a read-time resolver failed; the reader gets all siblings");
+    let output = call.call(&*parts.types, &*parts.resolve);
+    if let PluginOutput::Merge(Err(error)) = &output {
+        tracing::debug!(code = ?call.plugin, %error, "a read-time resolver failed; the reader gets all siblings");
     }
-    let resolver = matches!(told, Told::Merge(_)).then_some((call.key.keyspace, call.code));
+    let resolver = matches!(output, PluginOutput::Merge(_)).then_some((call.key.keyspace, call.plugin));
     let settings = parts.shadows.settings(resolver.into_iter());
-    let trial = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), told.clone()));
-    let goes_on = parts.report(vec![job.done(Outcome::Told(told))]);
-    if let Some((call, told)) = trial {
-        parts.shadows.offer_read(&settings, &call, &told);
+    let trial = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), output.clone()));
+    let keep_running = parts.report(vec![job.done(Outcome::Called(output))]);
+    if let Some((call, output)) = trial {
+        parts.shadows.offer_read(&settings, &call, &output);
     }
-    goes_on
+    keep_running
 }

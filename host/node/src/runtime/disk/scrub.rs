@@ -25,7 +25,7 @@ pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &Scrub
             }
         }
         (
-            ScrubWork::Look { partition, .. } | ScrubWork::Check { partition, .. },
+            ScrubWork::Scan { partition, .. } | ScrubWork::Check { partition, .. },
             ScrubOutcome::Unreadable { bucket },
         ) => {
             tracing::error!(
@@ -35,7 +35,7 @@ pub(super) fn log_findings(partition_bits: u8, work: &ScrubWork, outcome: &Scrub
                  start a new node with an empty data directory and another id, and run `mks node replace`"
             );
         }
-        (ScrubWork::Mend { key, record }, ScrubOutcome::Mended) => {
+        (ScrubWork::Restore { key, record }, ScrubOutcome::Restored) => {
             let key = format!("{:016x}", key_hash(&key.engine_key(partition_bits)));
             let versions = record.versions().len();
             tracing::info!(key, versions, "a damaged record was restored from other owners");

@@ -1,7 +1,7 @@
 //! The writer thread, which does group commit: it collects the queued jobs and commits them as one batch.
 
 use super::parts::{DiskParts, total_if_doubled};
-use super::turns::{Costs, Turns};
+use super::scheduler::{Costs, WriteScheduler};
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
@@ -24,33 +24,33 @@ const GROUP_JOBS_MAX: usize = 512;
 /// A commit takes no further job once its values reach this size.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// After maintenance jobs have run for this long, the writer thread returns to the writes.
-const CHORES_TIME: Duration = Duration::from_millis(2);
+const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
 /// While clients are writing, maintenance pauses for this multiple of the time that it just ran.
-const CHORES_REST: u32 = 3;
+const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
-static UNSETTLED: AtomicU64 = AtomicU64::new(0);
+static UNRESOLVED: AtomicU64 = AtomicU64::new(0);
 
 /// The main loop of the writer thread. Runs until the node stops.
 pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
-    let meter = Meter::new(parts);
-    let (mut waiting, mut turns, mut arrived) = (VecDeque::new(), Turns::default(), 0);
-    let (mut chores, mut rest_until) = (VecDeque::new(), Instant::now());
+    let timer = PluginTimer::new(parts);
+    let (mut waiting, mut scheduler, mut arrived) = (VecDeque::new(), WriteScheduler::default(), 0);
+    let (mut maintenance, mut paused_until) = (VecDeque::new(), Instant::now());
     loop {
         if waiting.is_empty() {
-            let may_do = |(arrived, _): &(u64, Job)| turns.oldest().is_none_or(|oldest| *arrived < oldest);
-            let chores_at = chores.front().is_some_and(may_do).then_some(rest_until);
-            let next = turns.wake().into_iter().chain(chores_at).min();
-            let handed = match next {
+            let may_do = |(arrived, _): &(u64, Job)| scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
+            let maintenance_at = maintenance.front().is_some_and(may_do).then_some(paused_until);
+            let next = scheduler.next_wake().into_iter().chain(maintenance_at).min();
+            let received = match next {
                 None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
                 Some(at) => queue.recv_timeout(at.saturating_duration_since(Instant::now())),
             };
-            match handed {
-                Ok(handed) => waiting.extend(handed),
+            match received {
+                Ok(received) => waiting.extend(received),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
                 // The node is stopping, so there are no clients to pause for.
-                Err(RecvTimeoutError::Disconnected) => (turns.hurries, rest_until) = (true, Instant::now()),
+                Err(RecvTimeoutError::Disconnected) => (scheduler.is_draining, paused_until) = (true, Instant::now()),
             }
         }
         waiting.extend(queue.try_iter().flatten());
@@ -61,24 +61,24 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
             (jobs, arrived) = (jobs + 1, arrived + 1);
             bytes += value_bytes(&work) + rewritten_bytes(parts, &work);
             match work {
-                Job::Write(job) => writes.extend(turns.take(Instant::now(), arrived, job)),
+                Job::Write(job) => writes.extend(scheduler.submit(Instant::now(), arrived, job)),
                 Job::Hint(job) => hints.push(job),
-                chore => chores.push_back((arrived, chore)),
+                job => maintenance.push_back((arrived, job)),
             }
         }
-        writes.extend(turns.due(Instant::now()));
+        writes.extend(scheduler.due(Instant::now()));
         // Writes are committed first, because requests wait for them. Only sloppy writes wait for hints.
         let clients_write = writes.iter().any(|job| job.fresh);
-        if !(commit(parts, &meter, &mut turns, writes) && commit_hints(parts, hints)) {
+        if !(commit(parts, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
             return;
         }
         let begun = Instant::now();
-        if begun >= rest_until {
-            if !do_chores(parts, &mut chores, turns.oldest()) {
+        if begun >= paused_until {
+            if !run_maintenance(parts, &mut maintenance, scheduler.oldest()) {
                 return;
             }
-            let rest = begun.elapsed() * CHORES_REST;
-            rest_until = if clients_write { Instant::now() + rest } else { begun };
+            let pause = begun.elapsed() * MAINTENANCE_PAUSE_FACTOR;
+            paused_until = if clients_write { Instant::now() + pause } else { begun };
         }
     }
 }
@@ -88,10 +88,10 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
 ///
 /// `oldest` is the arrival number of the oldest uncommitted write. Later jobs wait for that write, so a flush covers
 /// every write that arrived before it.
-fn do_chores(parts: &DiskParts, chores: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
-    let until = Instant::now() + CHORES_TIME;
-    while let Some((_, chore)) = chores.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
-        if !parts.run(chore) {
+fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
+    let until = Instant::now() + MAINTENANCE_SLICE;
+    while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
+        if !parts.run(job) {
             return false;
         }
         if Instant::now() >= until {
@@ -119,30 +119,30 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     if !policy.causal && policy.role == Role::Resolver {
         return 0;
     }
-    let known = parts.outlines.get(&key.engine_key(parts.partition_bits));
+    let known = parts.meta_cache.get(&key.engine_key(parts.partition_bits));
     known.map_or(0, |known| known.rows.iter().map(|row| row.size as usize).sum())
 }
 
 /// Commits a group of writes and sends their results to the event loop. Returns false if the node is stopping or the
 /// store has failed permanently.
-fn commit(parts: &DiskParts, meter: &Meter<'_>, turns: &mut Turns, group: Vec<WriteJob>) -> bool {
+fn commit(parts: &DiskParts, timer: &PluginTimer<'_>, scheduler: &mut WriteScheduler, group: Vec<WriteJob>) -> bool {
     if group.is_empty() {
         return true;
     }
-    let ports = Ports { resolve: meter, types: meter, ..parts.ports() };
+    let ports = Ports { resolve: timer, types: timer, ..parts.ports() };
     let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
-    let (outcomes, figures, trials) = replica::absorb_shadowed(ports, &group, &shadows);
-    let code: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
-    turns.committed(Instant::now(), &code, &meter.take());
+    let (outcomes, stats, trials) = replica::merge_writes_shadowed(ports, &group, &shadows);
+    let plugins: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
+    scheduler.committed(Instant::now(), &plugins, &timer.take());
     parts.metrics.commit(group.len() as u64);
-    if let Some(siblings_kept) = total_if_doubled(&UNSETTLED, figures.unsettled) {
+    if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
     }
     let done = |(job, outcome)| Job::Write(job).done(Outcome::Written(outcome));
-    let goes_on = parts.report(group.into_iter().zip(outcomes).map(done).collect());
+    let keep_running = parts.report(group.into_iter().zip(outcomes).map(done).collect());
     parts.shadows.offer(trials);
-    goes_on
+    keep_running
 }
 
 /// Commits a group of hint jobs and reports their end. Returns false if the writer must stop.
@@ -156,13 +156,13 @@ fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
 }
 
 /// Wraps the resolvers and data types, and measures how long each plugin runs.
-struct Meter<'a> {
+struct PluginTimer<'a> {
     resolve: &'a dyn Resolve,
     types: &'a dyn DataTypes,
     took: Mutex<Costs>,
 }
 
-impl<'a> Meter<'a> {
+impl<'a> PluginTimer<'a> {
     fn new(parts: &'a DiskParts) -> Self {
         Self { resolve: &*parts.resolve, types: &*parts.types, took: Mutex::default() }
     }
@@ -172,17 +172,17 @@ impl<'a> Meter<'a> {
         take(&mut *self.took.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn timed<T>(&self, code: ResolverHash, call: impl FnOnce() -> T) -> T {
+    fn timed<T>(&self, plugin: ResolverHash, call: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
         let answer = call();
-        *self.took.lock().unwrap_or_else(PoisonError::into_inner).entry(code).or_default() += begun.elapsed();
+        *self.took.lock().unwrap_or_else(PoisonError::into_inner).entry(plugin).or_default() += begun.elapsed();
         answer
     }
 }
 
-impl Resolve for Meter<'_> {
-    fn settle(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        self.timed(resolver, || self.resolve.settle(resolver, conflicts))
+impl Resolve for PluginTimer<'_> {
+    fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        self.timed(resolver, || self.resolve.resolve(resolver, conflicts))
     }
 
     fn has(&self, resolver: ResolverHash) -> bool {
@@ -194,7 +194,7 @@ impl Resolve for Meter<'_> {
     }
 }
 
-impl DataTypes for Meter<'_> {
+impl DataTypes for PluginTimer<'_> {
     fn apply(
         &self,
         data_type: ResolverHash,

@@ -6,7 +6,7 @@ mod sync;
 
 use super::forward;
 use bytes::Bytes;
-use mks_logic::cluster::TableDigest;
+use mks_logic::cluster::RingDigest;
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
@@ -26,45 +26,47 @@ pub struct Malformed(&'static str);
 #[must_use]
 pub fn to_wire(message: Message) -> PeerMessage {
     let (tag, body) = match message {
-        Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt } => {
-            let (record, sync) = (Record::of(version).with_past(&past).encode(), durability == Durability::Sync);
-            let (key, table, receipt) = (Some(key_to_wire(key)), table.0, receipt.map(|id| id.0));
-            (tag, Body::Write(wire::Write { key, record, fresh, sync, table, ordered, receipt }))
+        Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt } => {
+            let (record, sync) =
+                (Record::of(version).with_superseded(&superseded).encode(), durability == Durability::Sync);
+            let (key, ring_digest, receipt) = (Some(key_to_wire(key)), ring_digest.0, receipt.map(|id| id.0));
+            (tag, Body::Write(wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt }))
         }
-        Message::Recall { tag, key, id, claim } => {
+        Message::Dedup { tag, key, id, claim } => {
             let (key, receipt, claim) = (Some(key_to_wire(key)), Some(id.0), claim.0);
-            (tag, Body::Read(wire::Read { key, epoch: 0, record: false, table: 0, receipt, claim }))
+            (tag, Body::Read(wire::Read { key, epoch: 0, record: false, ring_digest: 0, receipt, claim }))
         }
-        Message::Keep { tag, owner, key, version, past, table, durability } => {
-            let (record, sync) = (Record::of(version).with_past(&past).encode(), durability == Durability::Sync);
+        Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
+            let (record, sync) =
+                (Record::of(version).with_superseded(&superseded).encode(), durability == Durability::Sync);
             let key = Some(key_to_wire(key));
-            (tag, Body::Keep(wire::Keep { owner: owner.0, key, record, sync, table: table.0 }))
+            (tag, Body::StoreHint(wire::StoreHint { owner: owner.0, key, record, sync, ring_digest: ring_digest.0 }))
         }
         Message::Written { tag, outcome } => {
             let outcome = match outcome {
-                WriteOutcome::Held | WriteOutcome::Minted { .. } | WriteOutcome::Applied { .. } => {
-                    written::Outcome::Held(true)
+                WriteOutcome::Stored | WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } => {
+                    written::Outcome::Stored(true)
                 }
-                WriteOutcome::Recalled(known) => written::Outcome::Recalled(known.map_or_else(
-                    wire::Recalled::default,
-                    |(Dot { node, incarnation, counter }, record)| wire::Recalled {
+                WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(
+                    wire::DedupAnswer::default,
+                    |(Dot { node, incarnation, counter }, record)| wire::DedupAnswer {
                         node: node.0,
                         incarnation: incarnation.0,
                         counter,
                         record: record.encode(),
                     },
                 )),
-                WriteOutcome::StaleStamp { latest } => written::Outcome::StaleStamp(latest.0),
+                WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
                 WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
                 WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
                 WriteOutcome::NotApplied(_) => written::Outcome::Refused(refused_to_wire(Refused::Store)),
             };
             (tag, Body::Written(wire::Written { outcome: Some(outcome) }))
         }
-        Message::Read { tag, key, epoch, table, want } => {
+        Message::Read { tag, key, epoch, ring_digest, want } => {
             let record = want == Want::Record;
-            let (key, epoch, table) = (Some(key_to_wire(key)), epoch.0, table.0);
-            (tag, Body::Read(wire::Read { key, epoch, record, table, receipt: None, claim: 0 }))
+            let (key, epoch, ring_digest) = (Some(key_to_wire(key)), epoch.0, ring_digest.0);
+            (tag, Body::Read(wire::Read { key, epoch, record, ring_digest, receipt: None, claim: 0 }))
         }
         Message::Found { tag, outcome } => {
             let outcome = match outcome {
@@ -83,9 +85,9 @@ pub fn to_wire(message: Message) -> PeerMessage {
         Message::Forwarded { tag, reply } => {
             (tag, Body::Forwarded(wire::Forwarded { reply: forward::encode_reply(&reply) }))
         }
-        Message::List { tag, epoch, table, ask } => (tag, Body::List(list::ask_to_wire(epoch, table, ask))),
+        Message::List { tag, epoch, ring_digest, ask } => (tag, Body::List(list::ask_to_wire(epoch, ring_digest, ask))),
         Message::Listed { tag, outcome } => (tag, Body::Listed(list::outcome_to_wire(outcome))),
-        Message::Sync { tag, table, ask } => (tag, Body::Sync(sync::ask_to_wire(table, ask))),
+        Message::Sync { tag, ring_digest, ask } => (tag, Body::Sync(sync::ask_to_wire(ring_digest, ask))),
         Message::Synced { tag, answer } => (tag, Body::Synced(sync::answer_to_wire(answer))),
     };
     PeerMessage { tag: tag.0, body: Some(body) }
@@ -100,41 +102,41 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
     match message.body.ok_or(Malformed("a message of an unknown kind"))? {
         Body::Write(write) => {
             let durability = if write.sync { Durability::Sync } else { Durability::Os };
-            let (key, (version, past)) = (key_from_wire(write.key)?, single(&write.record)?);
-            let (fresh, ordered, table) = (write.fresh, write.ordered, TableDigest(write.table));
+            let (key, (version, superseded)) = (key_from_wire(write.key)?, single_version(&write.record)?);
+            let (fresh, ordered, ring_digest) = (write.fresh, write.ordered, RingDigest(write.ring_digest));
             let receipt = write.receipt.map(ReceiptId);
-            Ok(Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt })
+            Ok(Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt })
         }
-        Body::Keep(keep) => {
+        Body::StoreHint(keep) => {
             let durability = if keep.sync { Durability::Sync } else { Durability::Os };
             let (owner, key) = (NodeId(keep.owner), key_from_wire(keep.key)?);
-            let (version, past) = single(&keep.record)?;
-            let table = TableDigest(keep.table);
-            Ok(Message::Keep { tag, owner, key, version, past, table, durability })
+            let (version, superseded) = single_version(&keep.record)?;
+            let ring_digest = RingDigest(keep.ring_digest);
+            Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
         Body::Written(written) => {
             let outcome = match written.outcome.ok_or(Malformed("an answer without an outcome"))? {
-                written::Outcome::Held(_) => WriteOutcome::Held,
-                written::Outcome::StaleStamp(latest) => WriteOutcome::StaleStamp { latest: Hlc(latest) },
+                written::Outcome::Stored(_) => WriteOutcome::Stored,
+                written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
                 written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
                 written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
-                written::Outcome::Recalled(wire) if wire.node == 0 => WriteOutcome::Recalled(None),
-                written::Outcome::Recalled(wire) => {
+                written::Outcome::DedupAnswer(wire) if wire.node == 0 => WriteOutcome::DedupAnswer(None),
+                written::Outcome::DedupAnswer(wire) => {
                     let (node, incarnation) = (NodeId(wire.node), Incarnation(wire.incarnation));
                     let record = Record::decode(&wire.record).map_err(|_| Malformed("a damaged record"))?;
-                    WriteOutcome::Recalled(Some((Dot { node, incarnation, counter: wire.counter }, record)))
+                    WriteOutcome::DedupAnswer(Some((Dot { node, incarnation, counter: wire.counter }, record)))
                 }
             };
             Ok(Message::Written { tag, outcome })
         }
         Body::Read(read) if read.receipt.is_some() => {
             let (id, claim) = (ReceiptId(read.receipt.unwrap_or_default()), Hlc(read.claim));
-            Ok(Message::Recall { tag, key: key_from_wire(read.key)?, id, claim })
+            Ok(Message::Dedup { tag, key: key_from_wire(read.key)?, id, claim })
         }
         Body::Read(read) => {
             let want = if read.record { Want::Record } else { Want::Digest };
-            let (epoch, table) = (Epoch(read.epoch), TableDigest(read.table));
-            Ok(Message::Read { tag, key: key_from_wire(read.key)?, epoch, table, want })
+            let (epoch, ring_digest) = (Epoch(read.epoch), RingDigest(read.ring_digest));
+            Ok(Message::Read { tag, key: key_from_wire(read.key)?, epoch, ring_digest, want })
         }
         Body::Found(found) => {
             let outcome = found_from_wire(found)?;
@@ -150,12 +152,12 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             Ok(Message::Forwarded { tag, reply })
         }
         Body::Sync(ask) => {
-            let table = TableDigest(ask.table);
-            Ok(Message::Sync { tag, table, ask: sync::ask_from_wire(ask)? })
+            let ring_digest = RingDigest(ask.ring_digest);
+            Ok(Message::Sync { tag, ring_digest, ask: sync::ask_from_wire(ask)? })
         }
         Body::List(ask) => {
-            let (epoch, table) = (Epoch(ask.epoch), TableDigest(ask.table));
-            Ok(Message::List { tag, epoch, table, ask: list::ask_from_wire(ask)? })
+            let (epoch, ring_digest) = (Epoch(ask.epoch), RingDigest(ask.ring_digest));
+            Ok(Message::List { tag, epoch, ring_digest, ask: list::ask_from_wire(ask)? })
         }
         Body::Listed(listed) => Ok(Message::Listed { tag, outcome: list::outcome_from_wire(listed)? }),
         Body::Synced(answer) => Ok(Message::Synced { tag, answer: sync::answer_from_wire(answer)? }),
@@ -173,12 +175,12 @@ fn found_from_wire(found: wire::Found) -> Result<ReadOutcome, Malformed> {
     })
 }
 
-fn single(record: &Bytes) -> Result<(Version, Context), Malformed> {
+fn single_version(record: &Bytes) -> Result<(Version, Context), Malformed> {
     let record = Record::decode(record).map_err(|_| Malformed("a damaged version"))?;
-    let (versions, past) = record.into_parts();
+    let (versions, superseded) = record.into_parts();
     let [version] = <[Version; 1]>::try_from(versions).map_err(|_| Malformed("not one version"))?;
     // The coordinator allocates a version's dot in its local write, before it sends the version to a peer.
-    if version.dot.counter == 0 { Err(Malformed("a version without a dot")) } else { Ok((version, past)) }
+    if version.dot.counter == 0 { Err(Malformed("a version without a dot")) } else { Ok((version, superseded)) }
 }
 
 fn key_to_wire(key: Key) -> PeerKey {
@@ -194,7 +196,7 @@ fn key_from_wire(key: Option<PeerKey>) -> Result<Key, Malformed> {
 const REFUSALS: [(Refused, u32); 13] = [
     (Refused::NotOwner, 1),
     (Refused::UnknownKeyspace, 2),
-    (Refused::StampFromFuture, 3),
+    (Refused::TimestampFromFuture, 3),
     (Refused::Damaged, 4),
     (Refused::Busy, 5),
     (Refused::DiskFull, 6),
@@ -204,7 +206,7 @@ const REFUSALS: [(Refused, u32); 13] = [
     (Refused::DamagedRecord, 10),
     (Refused::HintsFull, 12),
     (Refused::Closed, 13),
-    (Refused::OtherTable, 14),
+    (Refused::RingMismatch, 14),
 ];
 
 fn refused_to_wire(refused: Refused) -> u32 {
@@ -223,12 +225,12 @@ mod tests {
     use mks_logic::protocol::operation::Operation;
     use mks_logic::protocol::request::Request;
 
-    fn recalls(tag: Tag, key: &Key, version: &Version) -> [Message; 3] {
+    fn dedup_messages(tag: Tag, key: &Key, version: &Version) -> [Message; 3] {
         let known = (version.dot, Record::of(version.clone()));
         [
-            Message::Recall { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4) },
-            Message::Written { tag, outcome: WriteOutcome::Recalled(None) },
-            Message::Written { tag, outcome: WriteOutcome::Recalled(Some(known)) },
+            Message::Dedup { tag, key: key.clone(), id: ReceiptId(9), claim: Hlc(4) },
+            Message::Written { tag, outcome: WriteOutcome::DedupAnswer(None) },
+            Message::Written { tag, outcome: WriteOutcome::DedupAnswer(Some(known)) },
         ]
     }
 
@@ -254,17 +256,17 @@ mod tests {
             expires_ms: Some(9),
             ..Request::new(Operation::Get { key: key.clone() })
         };
-        let past: Context = [4, 6, 7].map(|counter| Dot { counter, ..version.dot }).into_iter().collect();
-        let mut samples = recalls(tag, &key, &version).to_vec();
+        let superseded: Context = [4, 6, 7].map(|counter| Dot { counter, ..version.dot }).into_iter().collect();
+        let mut samples = dedup_messages(tag, &key, &version).to_vec();
         samples.extend([
             Message::Write {
                 tag,
                 key: key.clone(),
                 version: version.clone(),
-                past: Context::default(),
+                superseded: Context::default(),
                 fresh: true,
                 ordered: true,
-                table: TableDigest(8),
+                ring_digest: RingDigest(8),
                 durability: Durability::Sync,
                 receipt: Some(ReceiptId(9)),
             },
@@ -272,25 +274,25 @@ mod tests {
                 tag,
                 key: key.clone(),
                 version: version.clone(),
-                past: past.clone(),
+                superseded: superseded.clone(),
                 fresh: false,
                 ordered: false,
-                table: TableDigest::default(),
+                ring_digest: RingDigest::default(),
                 durability: Durability::Os,
                 receipt: None,
             },
-            Message::Keep {
+            Message::StoreHint {
                 tag,
                 owner: NodeId(3),
                 key: key.clone(),
                 version: version.clone(),
-                past: past.clone(),
-                table: TableDigest(8),
+                superseded: superseded.clone(),
+                ring_digest: RingDigest(8),
                 durability: Durability::Sync,
             },
-            Message::Read { tag, key: key.clone(), epoch: Epoch(3), table: TableDigest(8), want: Want::Digest },
+            Message::Read { tag, key: key.clone(), epoch: Epoch(3), ring_digest: RingDigest(8), want: Want::Digest },
             Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version.clone())) },
-            Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version).with_past(&past)) },
+            Message::Found { tag, outcome: ReadOutcome::Record(Record::of(version).with_superseded(&superseded)) },
             Message::Found { tag, outcome: ReadOutcome::Record(Record::default()) },
             Message::Found { tag, outcome: ReadOutcome::Digest(1) },
             Message::Found { tag, outcome: ReadOutcome::StaleEpoch { current: Epoch(9) } },
@@ -304,8 +306,8 @@ mod tests {
 
     fn outcomes() -> impl Iterator<Item = WriteOutcome> {
         let others = [
-            WriteOutcome::Held,
-            WriteOutcome::StaleStamp { latest: Hlc(9) },
+            WriteOutcome::Stored,
+            WriteOutcome::StaleTimestamp { latest: Hlc(9) },
             WriteOutcome::StaleEpoch { current: Epoch(9) },
         ];
         others.into_iter().chain(REFUSALS.map(|(refused, _)| WriteOutcome::Refused(refused)))

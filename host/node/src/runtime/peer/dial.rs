@@ -13,13 +13,13 @@ use tonic::{Code, Request, Response, Status};
 
 /// A channel to a peer that connects on first use, and reconnects after a failure.
 #[derive(Clone, Debug)]
-pub(super) struct Dialed {
+pub(super) struct PeerChannel {
     pub(super) client: PeerClient<Channel>,
     trust: Trust,
     challenge: Arc<ArcSwap<String>>,
 }
 
-impl Dialed {
+impl PeerChannel {
     /// Creates the channel. Keep-alive pings detect within seconds that a peer has vanished, as after a power cut.
     pub(super) fn new(address: &str, trust: Trust) -> Result<Self, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?

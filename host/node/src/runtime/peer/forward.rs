@@ -41,7 +41,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         // A batch is split into its items before they are forwarded. The receiver rejects a request without operation.
         Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
-        Operation::View { key, question } => WireOperation::View(typed(key, question)),
+        Operation::View { key, query } => WireOperation::View(typed(key, query)),
         Operation::List(listing) => WireOperation::List(ForwardedList {
             span: Some(span_to_wire(listing.span.clone())),
             show: wire_show(listing.show),
@@ -89,7 +89,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Get(wire) => Operation::Get { key: key(Some(wire))? },
             WireOperation::Delete(wire) => Operation::Delete { key: key(Some(wire))? },
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
-            WireOperation::View(wire) => Operation::View { key: key(wire.key)?, question: wire.text },
+            WireOperation::View(wire) => Operation::View { key: key(wire.key)?, query: wire.text },
             WireOperation::List(wire) => Operation::List(Listing {
                 span: span(wire.span)?,
                 show: show(wire.show)?,
@@ -115,14 +115,14 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
     };
     Ok(Request {
         operation,
-        quorum: wire.quorum.map(small).transpose()?,
+        quorum: wire.quorum.map(owner_count).transpose()?,
         durability,
         deadline_ms: wire.deadline_ms,
         ttl_ms: wire.ttl_ms,
         request_id,
         context: context(wire.context)?,
         sloppy: wire.sloppy,
-        node_confirms: wire.node_confirms.map(small).transpose()?,
+        node_confirms: wire.node_confirms.map(owner_count).transpose()?,
         retried: wire.retried,
         connection: wire.connection,
         expires_ms: wire.expires_ms,
@@ -184,7 +184,7 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
 fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
     match wire.reply.ok_or_else(|| malformed("no reply, or one that is newer than this node"))? {
         WireReply::Written(wire) => {
-            let (written, acks, hints) = (Hlc(wire.written), small(wire.acks)?, small(wire.hints)?);
+            let (written, acks, hints) = (Hlc(wire.written), owner_count(wire.acks)?, owner_count(wire.hints)?);
             Ok(Ok(Answer::Written { written, acks, hints, context: context(wire.context)? }))
         }
         WireReply::Found(wire) => {
@@ -192,7 +192,7 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
             Ok(Ok(Answer::Found { versions, context: context(wire.context)?, latest: Hlc(wire.latest) }))
         }
         WireReply::Applied(wire) => {
-            let (acks, hints) = (small(wire.acks)?, small(wire.hints)?);
+            let (acks, hints) = (owner_count(wire.acks)?, owner_count(wire.hints)?);
             Ok(Ok(Answer::Applied { written: Hlc(wire.written), acks, hints, reply: wire.reply }))
         }
         WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer })),
@@ -238,17 +238,17 @@ fn wire_error(error: &OpError) -> WireError {
         }
         OpError::BehindSession => WireError::BehindSession(true),
         OpError::NoOwner => WireError::NoOwner(true),
-        OpError::UnderWay => WireError::UnderWay(true),
+        OpError::InProgress => WireError::UnderWay(true),
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
         OpError::ContextNeeded => WireError::ContextNeeded(true),
         OpError::TooManySiblings { max, acks, needed, owners, causal } => {
             let tally = tally(true, [*acks, *needed, *owners, 0], String::new());
             WireError::TooManySiblings(ForwardedTally { max: *max, causal: *causal, ..tally })
         }
-        OpError::NotNamed { refused } => WireError::NotNamed(refused.clone()),
+        OpError::NoDot { refused } => WireError::NoDot(refused.clone()),
         OpError::Type { error: TypeError::Unknown(hash) } => WireError::TypeUnknown(Bytes::copy_from_slice(&hash.0)),
         OpError::Type { error: TypeError::Refused(text) } => WireError::TypeRefused(text.clone()),
-        OpError::Type { error: error @ TypeError::NoRoom(_) } => WireError::NotNamed(error.to_string()),
+        OpError::Type { error: error @ TypeError::NoSpace(_) } => WireError::NoDot(error.to_string()),
         OpError::Type { error: TypeError::Failed(text) } => WireError::TypeFailed(text.clone()),
         OpError::Type { error: TypeError::Quarantined(name) } => WireError::TypeQuarantined(name.clone()),
     }
@@ -260,40 +260,42 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
         WireError::NotAdmitted(_) => OpError::NotAdmitted,
         WireError::UnknownKeyspace(id) => OpError::UnknownKeyspace(KeyspaceId(id)),
         WireError::Invalid(message) => OpError::Invalid(message),
-        WireError::TooLarge(wire) => OpError::TooLarge { what: measured(&wire.what), bytes: wire.bytes, max: wire.max },
+        WireError::TooLarge(wire) => {
+            OpError::TooLarge { what: limited_part(&wire.what), bytes: wire.bytes, max: wire.max }
+        }
         WireError::Busy(operations) => OpError::Busy { operations },
         WireError::Timeout(wire) if wire.earlier => {
             OpError::EarlierAttempt { silent: wire.silent.into_iter().map(NodeId).collect() }
         }
         WireError::Timeout(wire) => OpError::Timeout {
             write: wire.write,
-            acks: small(wire.acks)?,
-            needed: small(wire.needed)?,
-            owners: small(wire.owners)?,
-            hints: small(wire.hints)?,
+            acks: owner_count(wire.acks)?,
+            needed: owner_count(wire.needed)?,
+            owners: owner_count(wire.owners)?,
+            hints: owner_count(wire.hints)?,
         },
         WireError::QuorumLost(wire) => OpError::QuorumLost {
             write: wire.write,
-            acks: small(wire.acks)?,
-            needed: small(wire.needed)?,
-            owners: small(wire.owners)?,
-            hints: small(wire.hints)?,
+            acks: owner_count(wire.acks)?,
+            needed: owner_count(wire.needed)?,
+            owners: owner_count(wire.owners)?,
+            hints: owner_count(wire.hints)?,
             refused: wire.refused,
         },
         WireError::NotUpgraded(wire) => OpError::NotUpgraded { nodes: wire.nodes.into_iter().map(NodeId).collect() },
         WireError::BehindSession(_) => OpError::BehindSession,
         WireError::NoOwner(_) => OpError::NoOwner,
-        WireError::UnderWay(_) => OpError::UnderWay,
+        WireError::UnderWay(_) => OpError::InProgress,
         WireError::ClockOff(offset_ms) => OpError::ClockOff { offset_ms },
         WireError::ContextNeeded(_) => OpError::ContextNeeded,
         WireError::TooManySiblings(wire) => OpError::TooManySiblings {
             max: wire.max,
-            acks: small(wire.acks)?,
-            needed: small(wire.needed)?,
-            owners: small(wire.owners)?,
+            acks: owner_count(wire.acks)?,
+            needed: owner_count(wire.needed)?,
+            owners: owner_count(wire.owners)?,
             causal: wire.causal,
         },
-        WireError::NotNamed(refused) => OpError::NotNamed { refused },
+        WireError::NoDot(refused) => OpError::NoDot { refused },
         WireError::TypeUnknown(hash) => {
             let hash = hash[..].try_into().map_err(|_| malformed("the hash of a data type is not 32 bytes"))?;
             OpError::Type { error: TypeError::Unknown(ResolverHash(hash)) }
@@ -314,7 +316,7 @@ fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {
 }
 
 /// The possible values of `what` in [`OpError::TooLarge`].
-const MEASURED: [&str; 8] = [
+const LIMITED_PARTS: [&str; 8] = [
     "the partition key",
     "the sort key",
     "the value",
@@ -326,8 +328,8 @@ const MEASURED: [&str; 8] = [
 ];
 
 /// Maps a peer's string to the equal constant. Making the string itself `'static` would leak memory.
-fn measured(what: &str) -> &'static str {
-    MEASURED.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
+fn limited_part(what: &str) -> &'static str {
+    LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
 /// The index of each variant is its wire code.
@@ -415,7 +417,7 @@ fn version(wire: ForwardedVersion) -> Version {
     }
 }
 
-fn small(number: u32) -> Result<u8, Malformed> {
+fn owner_count(number: u32) -> Result<u8, Malformed> {
     u8::try_from(number).map_err(|_| Malformed(format!("a count of owners is {number}")))
 }
 

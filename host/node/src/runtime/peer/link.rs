@@ -1,6 +1,6 @@
 //! This node's outgoing stream to one peer. The stream reconnects for as long as the peer is a member.
 
-use super::dial::{Dialed, reason};
+use super::dial::{PeerChannel, reason};
 use super::{MESSAGE_BYTES_MAX, Trust, clocks, convert};
 use crate::cluster::epoch_log::Kind;
 use crate::observe::metrics::Metrics;
@@ -31,7 +31,7 @@ const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// How often a link logs why it can't connect, for example because the peer rejects the certificate.
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_LAST: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// What every link of a node shares.
 #[derive(Clone, Debug)]
@@ -79,7 +79,7 @@ impl Link {
     pub fn start(peer: NodeId, address: String, parts: LinkParts) -> Self {
         let (outbox, queue) = mpsc::unbounded_channel();
         let (load, bytes_max) = (Arc::new(Load::default()), parts.outbox_bytes_max);
-        let task = tokio::spawn(keep(peer, address.clone(), parts, queue, Arc::clone(&load)));
+        let task = tokio::spawn(stay_connected(peer, address.clone(), parts, queue, Arc::clone(&load)));
         Self { address, outbox, load, bytes_max, task }
     }
 
@@ -92,7 +92,7 @@ impl Link {
     /// Queues a message. Drops it and returns false if the outbox is full or the message exceeds the peer's size limit.
     #[must_use]
     pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
-        let bytes = weight(&message);
+        let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
             // Sending the message would break the stream for all other messages, and would do so again on every retry.
             tracing::warn!(
@@ -115,21 +115,23 @@ impl Link {
 }
 
 impl Load {
-    fn took(&self, message: &Message) {
+    fn subtract(&self, message: &Message) {
         self.messages.fetch_sub(1, Ordering::Relaxed);
-        self.bytes.fetch_sub(weight(message), Ordering::Relaxed);
+        self.bytes.fetch_sub(message_bytes(message), Ordering::Relaxed);
     }
 }
 
-fn weight(message: &Message) -> usize {
+fn message_bytes(message: &Message) -> usize {
     use mks_logic::protocol::answer::Answer;
     use mks_logic::protocol::message::{PageOutcome, ReadOutcome, WriteOutcome};
     let value = |version: &mks_logic::model::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
     64 + match message {
-        Message::Write { version, past, .. } | Message::Keep { version, past, .. } => value(version) + past.bytes(),
+        Message::Write { version, superseded, .. } | Message::StoreHint { version, superseded, .. } => {
+            value(version) + superseded.bytes()
+        }
         Message::Found { outcome: ReadOutcome::Record(record), .. }
-        | Message::Written { outcome: WriteOutcome::Recalled(Some((_, record))), .. } => {
-            record.versions().iter().map(value).sum::<usize>() + record.past().bytes()
+        | Message::Written { outcome: WriteOutcome::DedupAnswer(Some((_, record))), .. } => {
+            record.versions().iter().map(value).sum::<usize>() + record.superseded().bytes()
         }
         Message::Forward { request, .. } => request.bytes(),
         Message::Sync { ask, .. } => ask.bytes(),
@@ -139,7 +141,7 @@ fn weight(message: &Message) -> usize {
         Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
         Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
         Message::Listed { outcome: PageOutcome::Page(page), .. } => page.bytes(),
-        Message::Recall { .. }
+        Message::Dedup { .. }
         | Message::Written { .. }
         | Message::Read { .. }
         | Message::Found { .. }
@@ -150,7 +152,7 @@ fn weight(message: &Message) -> usize {
 }
 
 /// Connects to the peer and reconnects after each failure, with exponential backoff.
-async fn keep(
+async fn stay_connected(
     peer: NodeId,
     address: String,
     parts: LinkParts,
@@ -161,18 +163,18 @@ async fn keep(
     let (mut pause, mut failure_logged) = (RETRY_FIRST, None::<Instant>);
     loop {
         let began = Instant::now();
-        let dialed = match Dialed::new(&address, parts.trust.clone()) {
-            Ok(dialed) => dialed,
+        let channel = match PeerChannel::new(&address, parts.trust.clone()) {
+            Ok(channel) => channel,
             Err(error) => {
                 return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
             }
         };
         // A streaming request can't be repeated, so a small unary call fetches the challenge first.
         let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
-        match dialed.call(status, |mut client, request| async move { client.control(request).await }).await {
+        match channel.call(status, |mut client, request| async move { client.control(request).await }).await {
             Ok(_) => {
                 failure_logged = None;
-                if let Err(status) = serve(peer, dialed, &parts, &queue, &load).await {
+                if let Err(status) = serve(peer, channel, &parts, &queue, &load).await {
                     tracing::debug!(%peer, %status, "the connection to another node ended");
                 }
             }
@@ -182,7 +184,7 @@ async fn keep(
             }
             Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
         }
-        pause = if began.elapsed() > RETRY_LAST { RETRY_FIRST } else { (pause * 2).min(RETRY_LAST) };
+        pause = if began.elapsed() > RETRY_MAX { RETRY_FIRST } else { (pause * 2).min(RETRY_MAX) };
         sleep(pause).await;
     }
 }
@@ -190,7 +192,7 @@ async fn keep(
 /// Sends frames over one connection until it breaks.
 async fn serve(
     peer: NodeId,
-    mut dialed: Dialed,
+    mut channel: PeerChannel,
     parts: &LinkParts,
     queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Queued>>>,
     load: &Arc<Load>,
@@ -199,11 +201,11 @@ async fn serve(
     // Discard the messages that were queued for the previous connection. The logic resends its outstanding requests
     // when the link is up.
     while let Ok((message, _)) = queue.try_recv() {
-        load.took(&message);
+        load.subtract(&message);
     }
     let frames = frames(queue, Arc::clone(load), Arc::clone(&parts.metrics), Arc::clone(&parts.clock));
-    let request = dialed.signed(frames);
-    let mut inbound = dialed.client.stream(request).await?.into_inner();
+    let request = channel.signed(frames);
+    let mut inbound = channel.client.stream(request).await?.into_inner();
     tracing::info!(%peer, "connected to another node");
     if parts.events.send(Event::Link { peer, up: true }).await.is_err() {
         return Ok(());
@@ -230,8 +232,8 @@ fn frames(
             match queue.poll_recv(cx) {
                 Poll::Ready(Some((message, trace))) => {
                     traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
-                    load.took(&message);
-                    bytes += weight(&message);
+                    load.subtract(&message);
+                    bytes += message_bytes(&message);
                     messages.push(convert::to_wire(message));
                 }
                 Poll::Ready(None) => return Poll::Ready(None),
@@ -251,7 +253,7 @@ mod tests {
     use super::*;
     use crate::runtime::peer::{FRAME_BYTES_LIMIT, VALUE_BYTES_MAX};
     use bytes::Bytes;
-    use mks_logic::cluster::TableDigest;
+    use mks_logic::cluster::RingDigest;
     use mks_logic::index::receipt::ReceiptId;
     use mks_logic::model::context::Context;
     use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
@@ -274,9 +276,9 @@ mod tests {
             digest: u64::MAX,
             value: Some(vec![0; value_bytes].into()),
         };
-        let (past, table, durability) = (Context::default(), TableDigest(u32::MAX), Durability::Sync);
+        let (superseded, ring_digest, durability) = (Context::default(), RingDigest(u32::MAX), Durability::Sync);
         let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));
-        Message::Write { tag, key, version, past, fresh, ordered, table, durability, receipt }
+        Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt }
     }
 
     #[test]
@@ -294,7 +296,7 @@ mod tests {
         }
         .encoded_len();
         assert!(bytes < FRAME_BYTES_LIMIT, "{bytes}");
-        assert!(weight(&write(VALUE_BYTES_MAX)) < MESSAGE_BYTES_MAX);
+        assert!(message_bytes(&write(VALUE_BYTES_MAX)) < MESSAGE_BYTES_MAX);
     }
 
     #[tokio::test]

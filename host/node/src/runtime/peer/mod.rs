@@ -25,9 +25,9 @@ use std::time::Duration;
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
 /// The space in a frame for everything except the values of its last message. It covers the earlier values (1 MiB), and
 /// the keys, causal contexts and dots of 256 messages (two keys of 16 KiB each).
-const FRAME_REST_BYTES: usize = 16 << 20;
+const FRAME_OVERHEAD_BYTES: usize = 16 << 20;
 /// The most bytes of values in one message, chosen so that the largest frame stays within [`FRAME_BYTES_LIMIT`].
-const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_REST_BYTES;
+const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_OVERHEAD_BYTES;
 /// The largest value that nodes can send to each other. It leaves 1 MiB for the rest of the message.
 pub const VALUE_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);
 

@@ -16,22 +16,22 @@ pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
 
 async fn probe(port: &TcpListener, address: &str) -> io::Result<()> {
     use rand::TryRng as _;
-    let mut mark = [0; 16];
-    rand::rngs::SysRng.try_fill_bytes(&mut mark).map_err(io::Error::other)?;
+    let mut nonce = [0; 16];
+    rand::rngs::SysRng.try_fill_bytes(&mut nonce).map_err(io::Error::other)?;
     let mut sent = TcpStream::connect(address).await?;
-    sent.write_all(&mark).await?;
+    sent.write_all(&nonce).await?;
     let mut arrivals = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = port.accept() => arrivals.push(begins_with(accepted?.0, mark)),
+            accepted = port.accept() => arrivals.push(begins_with(accepted?.0, nonce)),
             Some(is_own) = arrivals.next() => if is_own { return Ok(()) },
         }
     }
 }
 
-async fn begins_with(mut stream: TcpStream, mark: [u8; 16]) -> bool {
+async fn begins_with(mut stream: TcpStream, nonce: [u8; 16]) -> bool {
     let mut first = [0; 16];
-    stream.read_exact(&mut first).await.is_ok() && first == mark
+    stream.read_exact(&mut first).await.is_ok() && first == nonce
 }
 
 #[cfg(test)]

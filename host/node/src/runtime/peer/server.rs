@@ -3,7 +3,7 @@
 
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
-use crate::net::{CallLimits, Intake, Stopping, serve_routes};
+use crate::net::{BufferBudget, CallLimits, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
 use crate::runtime::event::Event;
@@ -77,7 +77,7 @@ pub async fn serve(
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
     // No memory limit applies: members are few and authenticated, and rejecting a frame would break the member's
     // stream.
-    let intake = Intake::new(usize::MAX);
+    let intake = BufferBudget::new(usize::MAX);
     serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
 }
 
@@ -104,7 +104,7 @@ impl Peer for PeerService {
             let taken = async {
                 // Until the event loop runs, frames stay with the sender. Otherwise they would pile up on this node.
                 let runs = runs.wait_for(|runs| *runs).await.is_ok();
-                if runs { take_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
+                if runs { receive_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
             };
             let taken = tokio::select! {
                 () = stopping.wait() => Ok(()),
@@ -141,7 +141,7 @@ impl Peer for PeerService {
     }
 }
 
-async fn take_frames(
+async fn receive_frames(
     from: NodeId,
     frames: &mut Streaming<Frame>,
     metrics: &Metrics,

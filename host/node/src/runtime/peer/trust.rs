@@ -116,9 +116,9 @@ impl Trust {
     }
 
     fn authenticate(&self, connection: &Connection, metadata: &MetadataMap) -> Result<NodeId, String> {
-        const STRANGER: &str = "this port is for nodes of this cluster, and the caller has another cluster key";
+        const WRONG_KEY: &str = "this port is for nodes of this cluster, and the caller has another cluster key";
         connection.check_transport().map_err(|fault| fault.message)?;
-        let from = text(metadata, FROM).and_then(|id| id.parse().ok()).map(NodeId).ok_or(STRANGER)?;
+        let from = text(metadata, FROM).and_then(|id| id.parse().ok()).map(NodeId).ok_or(WRONG_KEY)?;
         if connection.is_tls {
             let certificate = connection.certificate.as_ref().ok_or("the caller's certificate can't be read")?;
             if certificate.name != Some(Name::Node(from.0)) {
@@ -142,7 +142,7 @@ impl Trust {
         match (proves(PROOF, ""), self.has_old_members()) {
             (true, true) => Ok(from),
             (true, false) => Err(format!("{from} runs an older release; start it with that of the other members")),
-            (false, _) => Err(STRANGER.to_owned()),
+            (false, _) => Err(WRONG_KEY.to_owned()),
         }
     }
 }

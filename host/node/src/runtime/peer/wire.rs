@@ -1,6 +1,6 @@
 //! Unary calls to other nodes, with one cached channel per address: control calls, plugin downloads and status reports.
 
-use super::dial::{Dialed, reason};
+use super::dial::{PeerChannel, reason};
 use super::{Trust, own_port};
 use crate::cluster::epoch_log::{Kind, Wire, WireError};
 use crate::cluster::plugins::Source;
@@ -27,7 +27,7 @@ const CHANNELS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct PeerWire {
     trust: Trust,
-    channels: Mutex<BTreeMap<String, Dialed>>,
+    channels: Mutex<BTreeMap<String, PeerChannel>>,
     /// This node's peer port, until the node serves it.
     own_port: Weak<TcpListener>,
 }
@@ -39,11 +39,11 @@ impl PeerWire {
     }
 
     /// Lets [`Wire::is_own`] recognize the addresses that lead to `own_port`.
-    pub(crate) fn beside(self, own_port: &Arc<TcpListener>) -> Self {
+    pub(crate) fn with_own_port(self, own_port: &Arc<TcpListener>) -> Self {
         Self { own_port: Arc::downgrade(own_port), ..self }
     }
 
-    fn channel(&self, address: &str) -> Result<Dialed, WireError> {
+    fn channel(&self, address: &str) -> Result<PeerChannel, WireError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
@@ -52,7 +52,7 @@ impl PeerWire {
             address: address.to_owned(),
             reason: format!("it is not a valid address ({error})"),
         };
-        let channel = Dialed::new(address, self.trust.clone()).map_err(unreachable)?;
+        let channel = PeerChannel::new(address, self.trust.clone()).map_err(unreachable)?;
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
@@ -144,7 +144,7 @@ mod tests {
     use tokio::time::sleep;
 
     /// Keep-alive pings detect a dead peer in 5 seconds. Without them, the connection would stay open indefinitely.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A proposal may be retried only if it can't have arrived.
     #[tokio::test]
@@ -152,7 +152,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let wire = PeerWire::new(Trust::of_test(1));
-        let call = || wire.call(&address, Kind::Status, Vec::new(), PATIENCE);
+        let call = || wire.call(&address, Kind::Status, Vec::new(), TEST_TIMEOUT);
         // This server accepts the connection and never answers a ping.
         let deaf = async {
             let _first = listener.accept().await.unwrap();
@@ -162,7 +162,7 @@ mod tests {
         assert!(!matches!(heard, Err(WireError::Unreachable { .. })), "{heard:?}");
         drop(listener);
         let refused = PeerWire::new(Trust::of_test(1));
-        let refused = refused.call(&address, Kind::Status, Vec::new(), PATIENCE).await;
+        let refused = refused.call(&address, Kind::Status, Vec::new(), TEST_TIMEOUT).await;
         assert!(matches!(refused, Err(WireError::Unreachable { .. })), "{refused:?}");
     }
 
@@ -185,7 +185,7 @@ mod tests {
         tokio::select! {
             () = connected_again => {}
             () = calls => {}
-            () = sleep(PATIENCE) => panic!("the first connection is still used"),
+            () = sleep(TEST_TIMEOUT) => panic!("the first connection is still used"),
         }
     }
 }

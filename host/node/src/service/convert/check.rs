@@ -102,7 +102,7 @@ impl<'a> Checker<'a> {
     pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::View, request.key)?;
         size("the question", request.question.len(), self.limits.value_bytes_max)?;
-        let operation = Operation::View { key, question: request.question };
+        let operation = Operation::View { key, query: request.question };
         self.read(operation, request.options.unwrap_or_default(), keyspace)
     }
 
@@ -247,7 +247,7 @@ impl<'a> Checker<'a> {
             )));
         }
         let hint = |error: BadToken| bad(format!("{error}; read the key and send the context of that answer"));
-        self.tokens.open(self.state.cluster, key, token).map(Some).map_err(hint)
+        self.tokens.verify(self.state.cluster, key, token).map(Some).map_err(hint)
     }
 
     fn session_token(self, token: &[u8]) -> Result<Option<Box<Session>>, Fault> {
@@ -255,7 +255,7 @@ impl<'a> Checker<'a> {
             return Ok(None);
         }
         let message = "the session token is damaged, or of another cluster; nothing was done. Begin a new session";
-        let session = self.tokens.open_session(self.state.cluster, token);
+        let session = self.tokens.verify_session(self.state.cluster, token);
         session.map(|session| Some(Box::new(session))).ok_or_else(|| Fault::new(Reason::BadToken, message))
     }
 

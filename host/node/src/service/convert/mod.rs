@@ -11,7 +11,7 @@ pub use list::{items, ranged, watched};
 pub use timeout::timeout_of;
 
 use crate::format::fault::{Fault, Reason};
-use crate::format::token::Seals;
+use crate::format::token::TokenSigner;
 use bytes::Bytes;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
@@ -25,14 +25,14 @@ use mks_proto::v1::{
 ///
 /// # Errors
 /// If the reply is an error.
-pub fn written(reply: Reply, seals: &Seals) -> Result<WriteResponse, Fault> {
-    Ok(WriteResponse { session: seals.seal_session(&reply), ..written_part(reply, seals, 0)? })
+pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Fault> {
+    Ok(WriteResponse { session: signer.sign_session(&reply), ..written_part(reply, signer, 0)? })
 }
 
-fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteResponse, Fault> {
+fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match reply? {
         Answer::Written { written, acks, hints, context } => {
-            Ok(write_response(written, (acks, hints), seals.seal(part, context.as_ref())))
+            Ok(write_response(written, (acks, hints), signer.sign(part, context.as_ref())))
         }
         _ => Err(Fault::wrong_answer()),
     }
@@ -42,10 +42,10 @@ fn written_part(reply: Reply, seals: &Seals, part: usize) -> Result<WriteRespons
 ///
 /// # Errors
 /// If the reply is an error, or [`Reason::NotFound`] if the key is absent.
-pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
-    let session = seals.seal_session(&reply);
+pub fn found(reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
+    let session = signer.sign_session(&reply);
     match reply? {
-        Answer::Found { versions, context, .. } => match get_response(versions, seals.seal(0, context.as_ref())) {
+        Answer::Found { versions, context, .. } => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Ok(GetResponse { session, ..found }),
             Err(context) => Err(Fault { context, session, ..Fault::new(Reason::NotFound, "the key is absent") }),
         },
@@ -57,10 +57,10 @@ pub fn found(reply: Reply, seals: &Seals) -> Result<GetResponse, Fault> {
 ///
 /// # Errors
 /// If the batch failed as a whole.
-pub fn batch(reply: Reply, seals: &Seals) -> Result<BatchResponse, Fault> {
-    let session = seals.seal_session(&reply);
+pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault> {
+    let session = signer.sign_session(&reply);
     match reply? {
-        Answer::Batch { replies } => Ok(batch_response(replies, seals, session)),
+        Answer::Batch { replies } => Ok(batch_response(replies, signer, session)),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -94,15 +94,15 @@ fn apply_response(written: Hlc, (acks, hints): (u8, u8), reply: Option<Bytes>) -
 
 /// Builds the result of a session operation. `id` is the client's id for the operation.
 #[must_use]
-pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
+pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionResult {
     use session_result::Result;
-    let session = seals.seal_session(&reply);
+    let session = signer.sign_session(&reply);
     let result = match reply {
         Ok(Answer::Written { written, acks, hints, context }) => {
-            let written = write_response(written, (acks, hints), seals.seal(0, context.as_ref()));
+            let written = write_response(written, (acks, hints), signer.sign(0, context.as_ref()));
             Result::Written(WriteResponse { session, ..written })
         }
-        Ok(Answer::Found { versions, context, .. }) => match get_response(versions, seals.seal(0, context.as_ref())) {
+        Ok(Answer::Found { versions, context, .. }) => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
@@ -112,9 +112,9 @@ pub fn session_result(id: u64, seals: &Seals, reply: Reply) -> SessionResult {
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
         Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
         Ok(Answer::Listed { found, count, rest, .. }) => {
-            Result::Ranged(list::response(found, count, rest.as_ref(), seals))
+            Result::Ranged(list::response(found, count, rest.as_ref(), signer))
         }
-        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, seals, session)),
+        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, signer, session)),
         Ok(Answer::Polled(_)) => Result::Error(Fault::wrong_answer().into()),
         Err(error) => Result::Error(Fault::from(error).into()),
     };
@@ -146,9 +146,9 @@ fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetRe
     }
 }
 
-fn batch_response(replies: Vec<Reply>, seals: &Seals, session: Bytes) -> BatchResponse {
+fn batch_response(replies: Vec<Reply>, signer: &TokenSigner, session: Bytes) -> BatchResponse {
     use batch_result::Result;
-    let one = |(part, reply)| match written_part(reply, seals, part) {
+    let one = |(part, reply)| match written_part(reply, signer, part) {
         Ok(response) => Result::Written(response),
         Err(fault) => Result::Error(fault.into()),
     };

@@ -45,9 +45,9 @@ fn shadow(stats: &ShadowStats) -> Option<String> {
 
 /// The warning about silent disk corruption found since the node started. It remains until the node restarts.
 fn corruption(scrub: &ScrubView) -> Option<String> {
-    let figures = scrub.figures;
-    let faults = figures.damaged + figures.altered + figures.unreadable;
-    let waiting = match figures.waiting {
+    let stats = scrub.stats;
+    let faults = stats.damaged + stats.altered + stats.unreadable;
+    let waiting = match stats.waiting {
         0 => String::new(),
         waiting => format!(", {waiting} wait for another owner"),
     };
@@ -55,7 +55,7 @@ fn corruption(scrub: &ScrubView) -> Option<String> {
         format!(
             "the disk of this node returns corrupt data: since the start {} damaged records ({} repaired{waiting}), \
              {} altered and {} unreadable buckets. Check the disk",
-            figures.damaged, figures.mended, figures.altered, figures.unreadable
+            stats.damaged, stats.restored, stats.altered, stats.unreadable
         )
     })
 }

@@ -6,11 +6,15 @@ use crate::format::warning::{Code, severity_word};
 use crate::observe::metrics::{Sample, SampleKind, plain};
 use crate::service::handle::Handle;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{Standing, State};
+use mks_logic::cluster::{MemberState, State};
 use mks_logic::model::id::NodeId;
 
-const STANDINGS: [(Standing, &str); 4] =
-    [(Standing::Joining, "joining"), (Standing::Up, "up"), (Standing::Leaving, "leaving"), (Standing::Dead, "dead")];
+const MEMBER_STATES: [(MemberState, &str); 4] = [
+    (MemberState::Joining, "joining"),
+    (MemberState::Up, "up"),
+    (MemberState::Leaving, "leaving"),
+    (MemberState::Dead, "dead"),
+];
 
 fn gauge(name: &'static str, help: &'static str, value: u64) -> Sample {
     plain(name, help, SampleKind::Gauge, value)
@@ -48,9 +52,11 @@ fn members(handle: &Handle, state: &State) -> Vec<Sample> {
     let view = handle.view.load();
     let is_alive = |node: NodeId| node == handle.node || view.peers.iter().any(|peer| peer.node == node && peer.alive);
     let mut samples = Vec::new();
-    for ((standing, word), alive) in STANDINGS.into_iter().flat_map(|standing| [(standing, true), (standing, false)]) {
+    for ((member_state, word), alive) in
+        MEMBER_STATES.into_iter().flat_map(|member_state| [(member_state, true), (member_state, false)])
+    {
         let all =
-            state.members.iter().filter(|(node, member)| member.standing == standing && is_alive(**node) == alive);
+            state.members.iter().filter(|(node, member)| member.state == member_state && is_alive(**node) == alive);
         let labels = vec![("standing", word.to_owned()), ("alive", alive.to_string())];
         samples.push(Sample { labels, ..gauge("members", "Members, as this node sees them", all.count() as u64) });
     }
@@ -63,8 +69,8 @@ fn peers(handle: &Handle) -> Vec<Sample> {
         let offset = gauge("clock_offset_seconds", "The clock of another node minus that of this node", 0);
         let of_peer = [
             Sample { value: peer.clock_offset_ms as f64 / 1e3, ..offset },
-            gauge("hints_owed", "Hints that this node keeps for another node now", peer.owed.count),
-            gauge("hints_owed_bytes", "Size of the hints for another node, bytes", peer.owed.bytes),
+            gauge("hints_owed", "Hints that this node keeps for another node now", peer.pending.count),
+            gauge("hints_owed_bytes", "Size of the hints for another node, bytes", peer.pending.bytes),
         ];
         samples.extend(of_peer.map(|sample| Sample { labels: vec![("peer", peer.node.0.to_string())], ..sample }));
     }

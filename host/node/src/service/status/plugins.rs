@@ -1,6 +1,6 @@
 //! Warnings about resolvers and data types.
 
-use crate::cluster::plugins::Local;
+use crate::cluster::plugins::LocalStatus;
 use crate::format::warning::{Code, Warning, quoted};
 use crate::service::handle::Handle;
 use mks_logic::cluster::{Keyspace, Quarantine, State};
@@ -18,7 +18,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
         let (name, keyspaces) = (plugin.full_name(), state.plugin_keyspaces(*hash).join(", "));
         if let Some(quarantine) = &plugin.quarantine {
             warnings.push(quarantined((&name, plugin.role), &keyspaces, quarantine, state.ends_by_itself(*hash)));
-        } else if let Local::Missing(why) = handle.plugins.local(*hash) {
+        } else if let LocalStatus::Missing(why) = handle.plugins.local(*hash) {
             let text = lacking((&name, plugin.role), &keyspaces, &why, handle.plugins.runs(*hash));
             warnings.push(Code::PluginMissing.warn(text, LIST));
         }
@@ -61,8 +61,8 @@ pub fn disputed(state: &State, key: &Key) -> Option<String> {
 fn quarantined((name, role): (&str, Role), keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
     let meanwhile = match role {
         _ if keyspaces.is_empty() => "no keyspace uses it".to_owned(),
-        Role::Resolver | Role::Settler => format!("until then, these keyspaces keep all versions: {keyspaces}"),
-        Role::Merger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
+        Role::Resolver | Role::WriteMerger => format!("until then, these keyspaces keep all versions: {keyspaces}"),
+        Role::ReadMerger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
         Role::DataType => format!("until then, operations and queries fail in these keyspaces: {keyspaces}"),
     };
     let (Quarantine { node, reason, .. }, ends) = (quarantine, if ends { ", which ends by itself" } else { "" });
@@ -79,11 +79,11 @@ fn lacking((name, role): (&str, Role), keyspaces: &str, why: &str, runs: bool) -
         (_, true) => "the loaded copy still runs until the node stops".to_owned(),
         ("", false) => "no keyspace uses it".to_owned(),
         (keyspaces, false) => match role {
-            Role::Resolver | Role::Settler => format!(
+            Role::Resolver | Role::WriteMerger => format!(
                 "PLUGIN_DRIFT: until then, it keeps all versions of keyspaces {keyspaces}, and does not compare them \
                  with other owners"
             ),
-            Role::Merger => format!(
+            Role::ReadMerger => format!(
                 "PLUGIN_DRIFT: until then, reads of keyspaces {keyspaces} through this node return all siblings"
             ),
             Role::DataType => format!(

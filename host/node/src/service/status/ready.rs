@@ -3,7 +3,7 @@
 use super::nodes::SHOW_CLOCK;
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::service::handle::Handle;
-use mks_logic::cluster::Standing;
+use mks_logic::cluster::MemberState;
 use std::sync::atomic::Ordering;
 
 /// Why load balancers should send this node no requests. `None`: it is ready.
@@ -11,10 +11,10 @@ use std::sync::atomic::Ordering;
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
     let (state, view, lifecycle) = (handle.state.load(), handle.view.load(), &handle.lifecycle);
     let see_log = |code: Code, text: &str| Some(code.warn_on(handle.node, text, SHOW_LOG));
-    if lifecycle.drains() {
+    if lifecycle.is_draining() {
         return see_log(Code::Stopping, "this node is stopping; it serves requests until node.drain_ms has passed");
     }
-    let stays = state.members.get(&handle.node).is_some_and(|member| member.standing != Standing::Leaving);
+    let stays = state.members.get(&handle.node).is_some_and(|member| member.state != MemberState::Leaving);
     if lifecycle.has_handed_over.load(Ordering::Relaxed) && !stays {
         return see_log(Code::Stopping, "this node is leaving; it serves requests until node.drain_ms has passed");
     }
@@ -30,7 +30,7 @@ pub fn not_ready(handle: &Handle) -> Option<Warning> {
         let text = format!("the cluster is forming: {joined} of {expected} nodes have joined");
         return Some(Code::Forming.warn(text, "mks node list"));
     }
-    if !lifecycle.runs() {
+    if !lifecycle.is_running() {
         let (records, about) = (lifecycle.digested.load(Ordering::Relaxed), handle.store_stats().records_estimate);
         let text = format!(
             "this node loads its digests, or computes them by reading every record once: {records} of about {about} \

@@ -3,7 +3,7 @@
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{Change, Copies, Member, Standing, State};
+use mks_logic::cluster::{Change, Copies, Member, MemberState, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::replica::moves::{MoveError, Phase, Way};
 use std::collections::BTreeMap;
@@ -18,22 +18,22 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
         return Vec::new();
     }
     let view = handle.view.load();
-    let away = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let is_down = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
     let mut waits = Vec::new();
     match &state.change {
         Some(change) => {
-            waits.push(of_change(state, change, &away));
-            if state.is_unsettled() {
+            waits.push(of_change(state, change, &is_down));
+            if state.has_pending_requests() {
                 waits.push(format!("newer membership requests are queued behind change {}", change.id));
             }
         }
-        None if state.is_unsettled() => waits
+        None if state.has_pending_requests() => waits
             .push("a membership change is about to begin: the leader of the epoch log computes the new owners".into()),
         None => {}
     }
     waits.extend(state.wanted.iter().filter_map(|(id, wanted)| of_copies(state, *id, *wanted)));
     let mut waits: Vec<_> = waits.into_iter().map(moving).collect();
-    waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &away)));
+    waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &is_down)));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
@@ -42,7 +42,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
             Way::Out => "is not handed over by this node",
         };
         let dead = match error {
-            MoveError::Unreachable(node) if away(node) => format!(": {}", named(node, &away)),
+            MoveError::Unreachable(node) if is_down(node) => format!(": {}", named(node, &is_down)),
             _ => String::new(),
         };
         Code::MoveFails.warn(format!("partition {} {way} yet: {error}{dead}", one.partition.0), "mks moves")
@@ -65,14 +65,14 @@ fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
     Some(format!("keyspace {:?} has {} copies per key and gets {}{first}", keyspace.name, keyspace.n, wanted.n))
 }
 
-fn of_change(state: &State, change: &Change, away: &dyn Fn(NodeId) -> bool) -> String {
+fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -> String {
     let owns = |node: &NodeId| state.ring.as_ref().is_some_and(|ring| ring.owned_by(*node, RING_WIDTH_MAX) > 0);
     if change.closing.is_some() {
         let silent = state
             .members
             .iter()
-            .filter(|(node, member)| owns(node) && member.standing != Standing::Dead && !change.seen.contains(node));
-        let silent: Vec<String> = silent.map(|(node, _)| named(*node, away)).collect();
+            .filter(|(node, member)| owns(node) && member.state != MemberState::Dead && !change.seen.contains(node));
+        let silent: Vec<String> = silent.map(|(node, _)| named(*node, is_down)).collect();
         return format!(
             "change {} is completing: it waits until enough of the previous owners have confirmed it; no confirmation \
              yet from {}",
@@ -84,7 +84,8 @@ fn of_change(state: &State, change: &Change, away: &dyn Fn(NodeId) -> bool) -> S
     for node in change.waits.values().flatten() {
         *gainers.entry(*node).or_default() += 1;
     }
-    let gainers: Vec<String> = gainers.iter().map(|(node, count)| format!("{} {count}", named(*node, away))).collect();
+    let gainers: Vec<String> =
+        gainers.iter().map(|(node, count)| format!("{} {count}", named(*node, is_down))).collect();
     let copies = change.copies.iter().filter_map(|(id, copies)| {
         let keyspace = state.keyspaces.get(id)?;
         Some(format!(" (keyspace {:?} gets {} copies instead of {})", keyspace.name, copies.n, keyspace.n))
@@ -100,8 +101,8 @@ fn of_change(state: &State, change: &Change, away: &dyn Fn(NodeId) -> bool) -> S
 }
 
 /// A member's name. If the member is down, adds a note on how to remove it.
-pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
-    if away(node) {
+pub(super) fn named(node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
+    if is_down(node) {
         format!("{node} (does not answer gossip; if it is lost for good: mks node leave {} --dead)", node.0)
     } else {
         node.to_string()
@@ -109,33 +110,33 @@ pub(super) fn named(node: NodeId, away: &dyn Fn(NodeId) -> bool) -> String {
 }
 
 /// The warning that explains why a member owns no partitions, or why it has not been removed yet.
-fn of_member(state: &State, node: NodeId, member: &Member, away: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
+fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
     let owned = |ring: &mks_logic::cluster::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
     let now = state.ring.as_ref().is_some_and(owned);
     let next = state.change.as_ref().is_some_and(|change| owned(&change.next));
     if now {
         return None;
     }
-    Some(match (member.standing, &state.change) {
-        (Standing::Joining, _) => {
+    Some(match (member.state, &state.change) {
+        (MemberState::Joining, _) => {
             let command = format!("mks node accept {}", node.0);
             Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
         }
-        (Standing::Up, Some(change)) if next => {
+        (MemberState::Up, Some(change)) if next => {
             moving(format!("{node} owns nothing yet: change {} brings its share", change.id))
         }
-        (Standing::Up, _) if state.is_unsettled() => {
+        (MemberState::Up, _) if state.has_pending_requests() => {
             moving(format!("{node} owns nothing yet: the next change brings its share"))
         }
-        (Standing::Up, _) => Code::WeightTooSmall.warn(
+        (MemberState::Up, _) => Code::WeightTooSmall.warn(
             format!("{node} owns nothing: its weight is too small for a single partition"),
             format!("mks node weight {} 100", node.0),
         ),
-        (Standing::Leaving, _) => {
-            let who = named(node, away);
+        (MemberState::Leaving, _) => {
+            let who = named(node, is_down);
             moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
         }
-        (Standing::Dead, _) => {
+        (MemberState::Dead, _) => {
             moving(format!("{node} was declared dead, and is removed when the change has completed"))
         }
     })

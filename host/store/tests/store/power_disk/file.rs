@@ -15,7 +15,7 @@ pub(super) struct Content {
 #[derive(Clone, Default)]
 pub(super) struct File {
     pub(super) live: Content,
-    pub(super) kept: Content,
+    pub(super) durable: Content,
     /// Pages of `live` that are not in `durable` yet.
     pub(super) dirty: BTreeSet<u64>,
 }
@@ -69,8 +69,8 @@ impl File {
 
     fn keep_page(&mut self, number: u64) {
         match self.live.pages.get(&number) {
-            Some(page) => self.kept.pages.insert(number, page.clone()),
-            None => self.kept.pages.remove(&number),
+            Some(page) => self.durable.pages.insert(number, page.clone()),
+            None => self.durable.pages.remove(&number),
         };
     }
 
@@ -78,7 +78,7 @@ impl File {
         for number in std::mem::take(&mut self.dirty) {
             self.keep_page(number);
         }
-        self.kept.length = self.live.length;
+        self.durable.length = self.live.length;
     }
 
     pub(super) fn tear(&mut self, coin: &mut impl FnMut() -> bool) {
@@ -88,9 +88,9 @@ impl File {
             }
         }
         if coin() {
-            self.kept.length = self.live.length;
+            self.durable.length = self.live.length;
         }
-        let pages = self.kept.length.div_ceil(PAGE as u64);
-        self.kept.pages.retain(|&number, _| number < pages);
+        let pages = self.durable.length.div_ceil(PAGE as u64);
+        self.durable.pages.retain(|&number, _| number < pages);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A comparison is retried after a transient failure, such as an owner that is busy or briefly in another epoch.
 
-use super::{Pair, ROUNDS_MAX};
+use super::{Pair, RETRIES_MAX};
 use crate::model::id::PartitionId;
 use crate::model::time::MonoUs;
 use crate::node::{Node, Step};
@@ -14,8 +14,8 @@ const PAUSE_US: u64 = 100_000;
 #[derive(Debug)]
 struct Demand {
     pair: Pair,
-    rounds: u8,
-    from: MonoUs,
+    retries: u8,
+    not_before: MonoUs,
 }
 
 /// The waiting on-demand comparisons, oldest first.
@@ -32,32 +32,32 @@ impl Demands {
     }
 
     /// The index and earliest start time of each queued comparison whose pair is `ready`.
-    pub(super) fn ripe(&self, ripe: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
-        let all = self.0.iter().enumerate().filter(move |(_, demand)| ripe(&demand.pair));
-        all.map(|(place, demand)| (place, demand.from))
+    pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
+        let all = self.0.iter().enumerate().filter(move |(_, demand)| ready(&demand.pair));
+        all.map(|(index, demand)| (index, demand.not_before))
     }
 
     /// Removes the comparison at an index, and returns it with the retries that it has left.
     pub(super) fn take(&mut self, at: usize) -> Option<(Pair, u8)> {
-        self.0.remove(at).map(|demand| (demand.pair, demand.rounds))
+        self.0.remove(at).map(|demand| (demand.pair, demand.retries))
     }
 
     /// Appends a comparison that may start at once.
-    pub(super) fn push(&mut self, pair: Pair, rounds: u8) {
-        self.0.push_back(Demand { pair, rounds, from: 0 });
+    pub(super) fn push(&mut self, pair: Pair, retries: u8) {
+        self.0.push_back(Demand { pair, retries, not_before: 0 });
     }
 
     /// Appends a comparison that may start after [`PAUSE_US`].
-    pub(super) fn postpone(&mut self, now: MonoUs, pair: Pair, rounds: u8) {
-        self.0.push_back(Demand { pair, rounds, from: now + PAUSE_US });
+    pub(super) fn postpone(&mut self, now: MonoUs, pair: Pair, retries: u8) {
+        self.0.push_back(Demand { pair, retries, not_before: now + PAUSE_US });
     }
 }
 
 impl Node {
     /// Whether an on-demand comparison of the pair can leave the queue: it can start, or the other owner is
     /// unreachable. It stays queued during a purge or another comparison of the pair, as those end soon.
-    pub(super) fn is_ripe(&self, pair: &Pair) -> bool {
-        !self.is_linked(pair.1) || !self.is_compared(*pair) && self.comparable(pair.0).is_some()
+    pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
+        !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }
 
     /// Queues an operator's repair of one partition, or of all partitions if `None`, with each other owner.
@@ -65,7 +65,11 @@ impl Node {
         let known: BTreeSet<Pair> = self.anti_entropy.demands.0.iter().map(|demand| demand.pair).collect();
         let wanted = |pair: &&Pair| partition.is_none_or(|partition| pair.0 == partition) && !known.contains(pair);
         let pairs = self.anti_entropy.pairs.keys().filter(wanted);
-        self.anti_entropy.demands.0.extend(pairs.map(|pair| Demand { pair: *pair, rounds: ROUNDS_MAX, from: 0 }));
+        self.anti_entropy.demands.0.extend(pairs.map(|pair| Demand {
+            pair: *pair,
+            retries: RETRIES_MAX,
+            not_before: 0,
+        }));
         self.sync_tick(step);
     }
 }

@@ -27,7 +27,7 @@ struct Received {
     digest: u64,
     times: u32,
     at: MonoUs,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Received {
@@ -44,7 +44,7 @@ impl Disputes {
     /// Counts a record that another owner sent because this node's copy differs.
     pub(super) fn note(&mut self, now: MonoUs, period_us: u64, key: &Key, record: &Record) {
         let (place, digest) = (xxh3_64(&key.partition_key) % KEYS_MAX, record.digest());
-        let new = || Received { key: key.clone(), digest, times: 0, at: now, is_told: false };
+        let new = || Received { key: key.clone(), digest, times: 0, at: now, is_reported: false };
         let received = self.0.entry(place).or_insert_with(new);
         if received.key != *key && now < received.at + PERIODS * period_us {
             return;
@@ -68,9 +68,9 @@ impl Node {
     /// The disputed keys that no earlier call has returned.
     pub fn take_disputed_keys(&mut self) -> Vec<Key> {
         let disputed = self.anti_entropy.disputes.0.values_mut().filter(|received| received.is_disputed());
-        let news = disputed.filter(|received| !received.is_told);
+        let news = disputed.filter(|received| !received.is_reported);
         news.map(|received| {
-            received.is_told = true;
+            received.is_reported = true;
             received.key.clone()
         })
         .collect()

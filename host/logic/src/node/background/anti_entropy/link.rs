@@ -2,7 +2,7 @@
 //!
 //! A request travels on this node's stream and the response on the other owner's, so either may break alone.
 
-use super::{Running, Waits};
+use super::{Running, WaitingFor};
 use crate::model::id::NodeId;
 use crate::node::{Node, Step};
 use crate::protocol::message::Tag;
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 impl Node {
     /// Handles a broken stream to `peer`: fails the comparisons with it, and drops its pending requests.
-    pub(crate) fn sync_lost(&mut self, step: &Step<'_>, peer: NodeId) {
+    pub(crate) fn sync_link_lost(&mut self, step: &Step<'_>, peer: NodeId) {
         self.anti_entropy.served.retain(|_, served| served.peer() != peer);
         let with = |(tag, running): (&Tag, &Running)| (running.pair.1 == peer).then_some(*tag);
         for tag in self.anti_entropy.running.iter().filter_map(with).collect::<Vec<_>>() {
@@ -20,13 +20,13 @@ impl Node {
 
     /// Resends unanswered requests after `peer` opened a new stream, as responses may have been lost with the old one.
     /// If the peer responds twice, the first response counts.
-    pub(crate) fn sync_ask_again(&mut self, step: &mut Step<'_>, peer: NodeId) {
+    pub(crate) fn sync_resend(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let waits = |(tag, running): (&Tag, &Running)| match &running.waits {
-            Waits::Answer(ask) if running.pair.1 == peer => Some((*tag, ask.clone())),
+            WaitingFor::Answer(ask) if running.pair.1 == peer => Some((*tag, ask.clone())),
             _ => None,
         };
         for (tag, ask) in self.anti_entropy.running.iter().filter_map(waits).collect::<Vec<_>>() {
-            self.sync_ask(step, tag, ask);
+            self.sync_send_request(step, tag, ask);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Such a partition is compared before all others, until a comparison succeeds. This module also tracks plugin drift:
 //! pairs that can't be compared because the owners use different resolver plugins.
 
-use super::{End, Pair, Running, UNDER_WAY};
+use super::{End, IN_PROGRESS, Pair, Running};
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::time::MonoUs;
 use crate::node::{NeedsSync, Node, Step};
@@ -16,12 +16,12 @@ use alloc::vec::Vec;
 /// A node that is down may cause thousands, and every step of this node needs the next one. So `due` sorts them by time
 /// for each owner.
 #[derive(Debug, Default)]
-pub(super) struct Missing {
+pub(super) struct MissedWrites {
     at: BTreeMap<Pair, MonoUs>,
     due: BTreeMap<NodeId, BTreeSet<(MonoUs, PartitionId)>>,
 }
 
-impl Missing {
+impl MissedWrites {
     pub(super) fn set(&mut self, pair: Pair, at: MonoUs) {
         self.remove(pair);
         self.at.insert(pair, at);
@@ -72,7 +72,7 @@ impl Node {
     pub(super) fn sync_missing_next(&self) -> Option<(MonoUs, Pair)> {
         let running = |pair: Pair| self.anti_entropy.running.values().any(|running| running.pair == pair);
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
-            let mut waits = due.iter().filter(|(at, _)| *at != UNDER_WAY);
+            let mut waits = due.iter().filter(|(at, _)| *at != IN_PROGRESS);
             let next = waits.find(|(_, partition)| !running((*partition, *owner)));
             next.map(|(at, partition)| (*at, (*partition, *owner)))
         };
@@ -80,12 +80,12 @@ impl Node {
     }
 
     /// Clears a pair's mark for missed writes if its comparison succeeded. Otherwise schedules a retry after a pause.
-    pub(super) fn sync_missing_ended(&mut self, now: MonoUs, pair: Pair, well: bool) {
+    pub(super) fn sync_missing_ended(&mut self, now: MonoUs, pair: Pair, succeeded: bool) {
         let again = now + self.limits.hint_retry_ms * 1_000;
-        if self.anti_entropy.missing.at.get(&pair) != Some(&UNDER_WAY) {
+        if self.anti_entropy.missing.at.get(&pair) != Some(&IN_PROGRESS) {
             return;
         }
-        if well {
+        if succeeded {
             self.anti_entropy.missing.remove(pair);
         } else {
             self.anti_entropy.missing.set(pair, again);
@@ -93,10 +93,10 @@ impl Node {
     }
 
     /// Records whether a finished comparison found different resolver plugins on the two owners.
-    pub(super) fn sync_drifts(&mut self, pair: Pair, end: End) {
+    pub(super) fn sync_note_drift(&mut self, pair: Pair, end: End) {
         if end == End::PluginDrift {
             self.anti_entropy.drifting.insert(pair);
-        } else if matches!(end, End::Clean | End::Mended) {
+        } else if matches!(end, End::Clean | End::Repaired) {
             self.anti_entropy.drifting.remove(&pair);
         }
     }
@@ -107,11 +107,12 @@ impl Node {
 
     /// Restarts the ordinary comparisons of a partition, because they may already have passed a bucket that scrub has
     /// since distrusted.
-    pub(crate) fn sync_all_anew(&mut self, step: &Step<'_>, partition: PartitionId) {
-        let of =
-            |(tag, running): (&Tag, &Running)| (running.pair.0 == partition && running.mover.is_none()).then_some(*tag);
+    pub(crate) fn sync_restart_partition(&mut self, step: &Step<'_>, partition: PartitionId) {
+        let of = |(tag, running): (&Tag, &Running)| {
+            (running.pair.0 == partition && running.purpose.is_none()).then_some(*tag)
+        };
         for tag in self.anti_entropy.running.iter().filter_map(of).collect::<Vec<_>>() {
-            self.sync_anew(step, tag);
+            self.sync_restart(step, tag);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Schedules the tasks of anti-entropy.
 
-use super::{Pair, ROUNDS_MAX, UNDER_WAY, Waits};
+use super::{IN_PROGRESS, Pair, RETRIES_MAX, WaitingFor};
 use crate::model::time::MonoUs;
 use crate::node::background::agenda::{self, Due};
 use crate::node::{Node, Step};
@@ -9,7 +9,7 @@ use crate::protocol::message::Tag;
 #[derive(Debug)]
 enum Task {
     /// Send a request that the rate limit has delayed.
-    Ask(Tag),
+    SendRequest(Tag),
     /// Abort a comparison that has timed out.
     GiveUp(Tag),
     /// Compare a partition with another owner because one of the two missed writes.
@@ -26,8 +26,8 @@ impl Node {
         let sync = &self.anti_entropy;
         let within_budget = sync.budget.ready_at(self.limits.sync_bytes_per_second);
         let running = sync.running.iter().map(move |(tag, running)| match running.waits {
-            Waits::Budget(_) => Due { at: within_budget, task: Task::Ask(*tag) },
-            Waits::Disk(_) | Waits::Answer(_) => Due { at: running.deadline, task: Task::GiveUp(*tag) },
+            WaitingFor::Budget(_) => Due { at: within_budget, task: Task::SendRequest(*tag) },
+            WaitingFor::Disk(_) | WaitingFor::Answer(_) => Due { at: running.deadline, task: Task::GiveUp(*tag) },
         });
         running.chain(self.next_comparisons().into_iter().flatten())
     }
@@ -39,8 +39,8 @@ impl Node {
             return None;
         }
         let missing = self.sync_missing_next().map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
-        let demands = sync.demands.ripe(|pair| self.is_ripe(pair));
-        let demanded = demands.map(|(place, at)| Due { at, task: Task::CompareDemanded(place) });
+        let demands = sync.demands.ready(|pair| self.sync_is_ready(pair));
+        let demanded = demands.map(|(index, at)| Due { at, task: Task::CompareDemanded(index) });
         let periodic = sync.due.first().map(|(at, pair)| {
             let task = Task::ComparePeriodic { due: *at, pair: *pair };
             Due { at: *at, task }
@@ -67,38 +67,38 @@ impl Node {
 
     fn sync_do(&mut self, step: &mut Step<'_>, task: Task) {
         match task {
-            Task::Ask(tag) => {
+            Task::SendRequest(tag) => {
                 let running = self.anti_entropy.running.get_mut(&tag);
-                let waits = running.map(|running| core::mem::replace(&mut running.waits, Waits::Disk(0)));
-                if let Some(Waits::Budget(ask)) = waits {
-                    self.sync_ask(step, tag, ask);
+                let waits = running.map(|running| core::mem::replace(&mut running.waits, WaitingFor::Disk(0)));
+                if let Some(WaitingFor::Budget(ask)) = waits {
+                    self.sync_send_request(step, tag, ask);
                 }
             }
             Task::GiveUp(tag) => self.sync_failed(step, tag),
             Task::CompareMissing(pair) => {
-                self.anti_entropy.missing.set(pair, UNDER_WAY);
-                self.sync_start(step, pair, Some(ROUNDS_MAX));
+                self.anti_entropy.missing.set(pair, IN_PROGRESS);
+                self.sync_start(step, pair, Some(RETRIES_MAX));
             }
-            Task::CompareDemanded(place) => self.sync_start_demanded(step, place),
+            Task::CompareDemanded(index) => self.sync_start_demanded(step, index),
             Task::ComparePeriodic { due, pair } => {
                 self.anti_entropy.due.remove(&(due, pair));
-                if self.is_linked(pair.1) && self.is_ripe(&pair) {
+                if self.is_linked(pair.1) && self.sync_is_ready(&pair) {
                     self.sync_start(step, pair, None);
                 } else {
-                    self.sync_later(step, pair);
+                    self.sync_reschedule(step, pair);
                 }
             }
         }
     }
 
-    fn sync_start_demanded(&mut self, step: &mut Step<'_>, place: usize) {
-        let Some((pair, rounds)) = self.anti_entropy.demands.take(place) else { return };
+    fn sync_start_demanded(&mut self, step: &mut Step<'_>, index: usize) {
+        let Some((pair, retries)) = self.anti_entropy.demands.take(index) else { return };
         if self.is_linked(pair.1) {
-            self.sync_start(step, pair, Some(rounds));
+            self.sync_start(step, pair, Some(retries));
             return;
         }
-        self.anti_entropy.figures.failed += 1;
-        self.anti_entropy.figures.given_up += 1;
+        self.anti_entropy.stats.failed += 1;
+        self.anti_entropy.stats.given_up += 1;
         self.sync_missing_ended(step.now.mono_us, pair, false);
     }
 }

@@ -1,7 +1,7 @@
 //! Serves the anti-entropy requests of other owners. This node keeps no state between two requests.
 
 use super::Node;
-use crate::cluster::TableDigest;
+use crate::cluster::RingDigest;
 use crate::index::digest::{Age, root};
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::node::{JobFor, Step};
@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 /// A request of another owner that waits for this node's disk.
 #[derive(Debug)]
-pub(super) struct Served {
+pub(super) struct ServedRequest {
     peer: NodeId,
     /// The initiator's tag, which the response repeats.
     tag: Tag,
@@ -23,14 +23,14 @@ pub(super) struct Served {
     left: usize,
     then: Option<Work>,
     /// The request belongs to a partition move, so this node flushes its store before it responds.
-    moves: bool,
+    is_move: bool,
     /// The number of received versions that this node did not store.
     refused: u32,
     /// The response, held back until the flush completes.
     answer: Option<SyncAnswer>,
 }
 
-impl Served {
+impl ServedRequest {
     pub(super) fn peer(&self) -> NodeId {
         self.peer
     }
@@ -43,38 +43,40 @@ impl Node {
         step: &mut Step<'_>,
         peer: NodeId,
         tag: Tag,
-        (table, ask): (TableDigest, SyncAsk),
+        (ring_digest, ask): (RingDigest, SyncAsk),
     ) {
-        if let Some(answer) = self.answer_at_once(step.resolve, peer, table, &ask) {
+        if let Some(answer) = self.answer_at_once(step.resolve, peer, ring_digest, &ask) {
             self.send(step, peer, Message::Synced { tag, answer });
             return;
         }
-        let moves = ask.range().age == Age::Any && ask.range().closed == Epoch(0);
-        let served = |root| Served { peer, tag, root, left: 0, then: None, moves, refused: 0, answer: None };
-        let own = self.tag();
+        let is_move = ask.range().age == Age::Any && ask.range().closed == Epoch(0);
+        let served = |root| ServedRequest { peer, tag, root, left: 0, then: None, is_move, refused: 0, answer: None };
+        let own = self.next_tag();
         let (root, work) = match ask {
-            SyncAsk::Root { range, root, .. } => (root, Work::Sums(range)),
+            SyncAsk::Root { range, root, .. } => (root, Work::Digests(range)),
             SyncAsk::Sketches { range, nonce, sketches } => (0, Work::List { range, nonce, sketches }),
             SyncAsk::Pull { range, buckets, after } => {
                 let whole = range.age == Age::Any;
                 (0, Work::Page { range, buckets, after, whole })
             }
-            SyncAsk::Mend { range, nonce, records, wants, after } => {
+            SyncAsk::Repair { range, nonce, records, wants, after } => {
                 let sent: Vec<(Key, u64)> = records.iter().map(|(key, r)| (key.clone(), r.digest())).collect();
                 let fetch = Work::Fetch { range, nonce, sent, wants, after };
                 self.anti_entropy.served.insert(own, served(0));
-                let (left, refused) = self.sync_absorb(step, own, range, records);
+                let (left, refused) = self.sync_merge(step, own, range, records);
                 let refused = refused as u32;
                 if left > 0 {
-                    self.anti_entropy.served.insert(own, Served { left, then: Some(fetch), refused, ..served(0) });
+                    self.anti_entropy
+                        .served
+                        .insert(own, ServedRequest { left, then: Some(fetch), refused, ..served(0) });
                     return;
                 }
-                self.anti_entropy.served.insert(own, Served { refused, ..served(0) });
+                self.anti_entropy.served.insert(own, ServedRequest { refused, ..served(0) });
                 (0, fetch)
             }
         };
         self.anti_entropy.served.entry(own).or_insert(served(root));
-        self.compare(step, own, work);
+        self.sync_read(step, own, work);
     }
 
     /// Returns the response if the request is refused or shows plugin drift. `None`: the request needs the disk.
@@ -82,16 +84,16 @@ impl Node {
         &mut self,
         resolve: &dyn Resolve,
         peer: NodeId,
-        table: TableDigest,
+        ring_digest: RingDigest,
         ask: &SyncAsk,
     ) -> Option<SyncAnswer> {
         let range = ask.range();
         if range.epoch != self.state.epoch {
             return Some(SyncAnswer::Refused(SyncRefused::OtherEpoch(self.state.epoch)));
         }
-        if table != self.tables.of(range.epoch) {
-            self.meets_fork(peer);
-            return Some(SyncAnswer::Refused(SyncRefused::OtherTable));
+        if ring_digest != self.ring_digests.of(range.epoch) {
+            self.record_fork(peer);
+            return Some(SyncAnswer::Refused(SyncRefused::RingMismatch));
         }
         let shared = self.copies_shared_with(range.partition, peer);
         // A former owner may hand over its records, but only to a node that owns all keyspaces in the range.
@@ -103,12 +105,13 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::NotOwner));
         }
         // Both owners must have purged up to the same epoch, or one would send purged records back to the other.
-        let is_even = shared != Some(range.copies_min) || self.comparable(range.partition) == Some(range.purged);
-        if !is_even || !self.has_closed(range.closed) {
+        let same_purge =
+            shared != Some(range.copies_min) || self.comparable_epoch(range.partition) == Some(range.purged);
+        if !same_purge || !self.has_closed(range.closed) {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
         }
         let doubts = self.scrub.may_lack_writes_in(range.partition, self.state.partition_bits);
-        if range.age == Age::Any && (doubts || !self.is_drained()) {
+        if range.age == Age::Any && (doubts || !self.moves_is_drained()) {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
         }
         if self.anti_entropy.served.len() >= self.limits.sync_served_max || self.jobs.len() >= self.limits.disk_jobs_max
@@ -116,37 +119,43 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::Busy));
         }
         match ask {
-            SyncAsk::Root { code, .. } if *code != self.code(resolve, range.copies_min) => Some(SyncAnswer::Drift),
+            SyncAsk::Root { plugin: plugins_hash, .. }
+                if *plugins_hash != self.sync_plugins_hash(resolve, range.copies_min) =>
+            {
+                Some(SyncAnswer::Drift)
+            }
             _ => None,
         }
     }
 
     pub(super) fn serve_written(&mut self, step: &mut Step<'_>, own: Tag, outcome: &WriteOutcome) {
         let Some(served) = self.anti_entropy.served.get_mut(&own) else { return };
-        served.refused += u32::from(!outcome.is_held());
+        served.refused += u32::from(!outcome.is_stored());
         served.left = served.left.saturating_sub(1);
         if served.left == 0
             && let Some(work) = served.then.take()
         {
-            self.compare(step, own, work);
+            self.sync_read(step, own, work);
         }
     }
 
     pub(super) fn serve_found(&mut self, step: &mut Step<'_>, own: Tag, found: Found) {
         let Some(served) = self.anti_entropy.served.remove(&own) else { return };
-        let Served { peer, tag, root: theirs, refused, .. } = served;
+        let ServedRequest { peer, tag, root: theirs, refused, .. } = served;
         let answer = match found {
-            Found::Sums(None) => SyncAnswer::Refused(SyncRefused::Unready),
-            Found::Sums(Some(sums)) if root(&sums) == theirs => SyncAnswer::Same,
-            Found::Sums(Some(sums)) => SyncAnswer::Sums(sums.into_iter().map(|sum| sum as u64).collect()),
+            Found::Digests(None) => SyncAnswer::Refused(SyncRefused::Unready),
+            Found::Digests(Some(digests)) if root(&digests) == theirs => SyncAnswer::Same,
+            Found::Digests(Some(digests)) => {
+                SyncAnswer::Digests(digests.into_iter().map(|digest| digest as u64).collect())
+            }
             Found::Lists { lists, covered } => SyncAnswer::Lists { lists, covered },
             Found::Records { records, more, next } => SyncAnswer::Records { records, more, next, refused },
             Found::Sketches(_) | Found::Differences { .. } | Found::Failed => SyncAnswer::Refused(SyncRefused::Store),
         };
-        if served.moves {
+        if served.is_move {
             // The initiator may delete its copy, or rely on this node's. So this node's copy must survive a power cut.
-            self.anti_entropy.served.insert(own, Served { answer: Some(answer), ..served });
-            let job = self.job(JobFor::Sync(own));
+            self.anti_entropy.served.insert(own, ServedRequest { answer: Some(answer), ..served });
+            let job = self.new_job(JobFor::Sync(own));
             step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));
         } else {
             self.send(step, peer, Message::Synced { tag, answer });
@@ -155,7 +164,7 @@ impl Node {
 
     /// Sends the response that waited for a flush, or a refusal if the flush failed.
     pub(crate) fn serve_flushed(&mut self, step: &mut Step<'_>, own: Tag, outcome: &MoveOutcome) {
-        let Some(Served { peer, tag, answer: Some(answer), .. }) = self.anti_entropy.served.remove(&own) else {
+        let Some(ServedRequest { peer, tag, answer: Some(answer), .. }) = self.anti_entropy.served.remove(&own) else {
             return;
         };
         let failed = *outcome != MoveOutcome::Flushed;

@@ -1,12 +1,12 @@
 //! Retains and then drops the records of partitions that this node has handed over to their new owners.
 
-use super::{For, Moves, Out, Survey, Way};
-use crate::cluster::Standing;
+use super::{JobPurpose, Moves, Outgoing, Survey, Way};
+use crate::cluster::MemberState;
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::time::MonoUs;
 use crate::node::{Node, Step};
 use crate::port::FreeSpace;
-use crate::protocol::job::{MoveOutcome, MoveWork, Narrow};
+use crate::protocol::job::{KeyspaceFilter, MoveOutcome, MoveWork};
 use crate::replica::moves::Phase;
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -15,36 +15,36 @@ use bytes::Bytes;
 use core::mem::take;
 
 /// How often the node checks its free disk space while it retains handed-over partitions.
-const ROOM_EVERY_US: MonoUs = 1_000_000;
+const SPACE_CHECK_US: MonoUs = 1_000_000;
 
 /// Partitions that were handed over and are in their retention period. A node may retain thousands for a long time.
 /// They are stored apart from active moves, which the node iterates over at every step.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
-    outs: BTreeMap<PartitionId, Out>,
+    outs: BTreeMap<PartitionId, Outgoing>,
     /// No retention period ends before this time.
     until: MonoUs,
     /// When to check the free disk space next.
-    look_at: MonoUs,
+    check_at: MonoUs,
 }
 
 impl Kept {
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&PartitionId, &Out)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&PartitionId, &Outgoing)> {
         self.outs.iter()
     }
 
-    pub(super) fn retain(&mut self, stays: impl FnMut(&PartitionId, &mut Out) -> bool) {
+    pub(super) fn retain(&mut self, stays: impl FnMut(&PartitionId, &mut Outgoing) -> bool) {
         self.outs.retain(stays);
     }
 
     /// When a retention period may end or the free space must be checked, whichever is first.
     pub(super) fn wake(&self) -> Option<MonoUs> {
-        (!self.outs.is_empty()).then_some(self.until.min(self.look_at))
+        (!self.outs.is_empty()).then_some(self.until.min(self.check_at))
     }
 
-    fn keep(&mut self, now: MonoUs, partition: PartitionId, until: MonoUs, mut out: Out) {
+    fn keep(&mut self, now: MonoUs, partition: PartitionId, until: MonoUs, mut out: Outgoing) {
         if self.outs.is_empty() {
-            (self.until, self.look_at) = (until, now);
+            (self.until, self.check_at) = (until, now);
         }
         // A partition whose drop failed keeps its old deadline, and is not retained a second time.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
@@ -53,11 +53,11 @@ impl Kept {
     }
 
     /// Removes and returns the partitions whose retention period has ended.
-    fn due(&mut self, now: MonoUs) -> BTreeMap<PartitionId, Out> {
+    fn due(&mut self, now: MonoUs) -> BTreeMap<PartitionId, Outgoing> {
         if self.outs.is_empty() || now < self.until {
             return BTreeMap::new();
         }
-        let is_due = |(_, out): &(PartitionId, Out)| out.kept_until.is_none_or(|until| until <= now);
+        let is_due = |(_, out): &(PartitionId, Outgoing)| out.kept_until.is_none_or(|until| until <= now);
         let (mut due, kept): (BTreeMap<_, _>, _) = take(&mut self.outs).into_iter().partition(is_due);
         self.outs = kept;
         self.until = self.outs.values().filter_map(|out| out.kept_until).min().unwrap_or(MonoUs::MAX);
@@ -68,20 +68,20 @@ impl Kept {
 
 impl Moves {
     /// Whether this node is known to store only records that it owns.
-    pub(crate) fn is_rid(&self) -> bool {
+    pub(crate) fn stores_only_owned(&self) -> bool {
         self.survey == Survey::Known && self.outs.is_empty() && self.kept.outs.is_empty() && self.jobs.is_empty()
     }
 
     /// Whether this node is known to have handed over all records that it does not own.
-    pub(super) fn has_given(&self) -> bool {
-        let given = |one: &Out| one.progress.phase == Phase::Due;
+    pub(super) fn has_handed_over(&self) -> bool {
+        let given = |one: &Outgoing| one.progress.phase == Phase::Due;
         self.survey == Survey::Known && self.outs.values().all(given) && self.jobs.is_empty()
     }
 
     /// Whether this node is dropping a partition's records in keyspaces with replication factor `copies`. No other work
     /// may access those records meanwhile.
-    pub(crate) fn drops(&self, partition: PartitionId, copies: u8) -> bool {
-        let drops = |out: &&Out| out.progress.phase == Phase::Dropping;
+    pub(crate) fn is_dropping(&self, partition: PartitionId, copies: u8) -> bool {
+        let drops = |out: &&Outgoing| out.progress.phase == Phase::Dropping;
         self.outs
             .get(&partition)
             .filter(drops)
@@ -92,9 +92,9 @@ impl Moves {
 impl Node {
     /// The first replication factor whose handover of the partition is incomplete, with the owners that have not
     /// received it.
-    pub(super) fn lacking(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
+    pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
-            let (owners, needed) = self.heirs(partition, *copies);
+            let (owners, needed) = self.moves_targets(partition, *copies);
             let (done, open): (Vec<NodeId>, Vec<NodeId>) = owners.iter().partition(|owner| given.contains(owner));
             (done.len() < needed).then_some((*copies, open))
         })
@@ -102,29 +102,29 @@ impl Node {
 
     /// Starts the retention period of a partition that was handed over. If this node owns it again in that time, as
     /// after a reverted change, it fetches only newer writes.
-    pub(super) fn given(&mut self, step: &mut Step<'_>, partition: PartitionId) {
+    pub(super) fn moves_retain(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let (now, keep) = (step.now.mono_us, self.limits.move_keep_ms * 1_000);
         // Each node adds its own jitter of up to 25%. A drop keeps the storage engine busy, and a quorum needs nodes
         // that are not busy.
-        let longer = self.seed % (keep / 4).max(1);
+        let jitter = self.seed % (keep / 4).max(1);
         if let Some(out) = self.moves.outs.remove(&partition) {
-            self.moves.kept.keep(now, partition, now + keep + longer, out);
+            self.moves.kept.keep(now, partition, now + keep + jitter, out);
         }
         self.drop_due(step);
     }
 
     /// Starts a check of the free disk space, if partitions are retained and a check is due.
-    pub(super) fn look_for_room(&mut self, step: &mut Step<'_>) {
+    pub(super) fn moves_check_space(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
-        if !self.moves.kept.outs.is_empty() && self.moves.kept.look_at <= now {
-            self.moves.kept.look_at = now + ROOM_EVERY_US;
-            self.move_job(step, For::Room, MoveWork::Room);
+        if !self.moves.kept.outs.is_empty() && self.moves.kept.check_at <= now {
+            self.moves.kept.check_at = now + SPACE_CHECK_US;
+            self.move_job(step, JobPurpose::CheckSpace, MoveWork::CheckSpace);
         }
     }
 
     /// Ends all retention periods if the disk is so full that client writes are refused, or soon will be.
-    pub(super) fn make_room(&mut self, now: MonoUs, outcome: &MoveOutcome) {
-        if matches!(outcome, MoveOutcome::Room(FreeSpace::Low | FreeSpace::Spent)) {
+    pub(super) fn moves_space_checked(&mut self, now: MonoUs, outcome: &MoveOutcome) {
+        if matches!(outcome, MoveOutcome::Space(FreeSpace::Low | FreeSpace::Exhausted)) {
             self.moves.kept.until = now;
             self.moves.kept.outs.values_mut().for_each(|out| out.kept_until = Some(now));
         }
@@ -141,39 +141,40 @@ impl Node {
         // Wait for the survey: this node may have lost more keyspaces of a partition since the handover.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
-        if !is_known || is_busy || self.is_going() {
+        if !is_known || is_busy || self.is_departing() {
             return;
         }
-        let due = |(partition, one): (&PartitionId, &Out)| (one.progress.phase == Phase::Due).then_some(*partition);
+        let due =
+            |(partition, one): (&PartitionId, &Outgoing)| (one.progress.phase == Phase::Due).then_some(*partition);
         while let Some(partition) = self.moves.outs.iter().find_map(due) {
-            if self.lacking(partition).is_some() {
+            if self.moves_pending_targets(partition).is_some() {
                 // The partition's owners have changed since the handover.
-                self.put_off(now, partition, Way::Out, None);
+                self.moves_postpone(now, partition, Way::Out, None);
                 continue;
             }
             self.advance(Way::Out, partition, Phase::Dropping);
             let narrower = |below| self.state.all_copies_max().filter(move |(_, copies)| *copies < below);
             let only = self
                 .moves
-                .mine
+                .owned
                 .get(&partition)
-                .map(|below| Narrow { below: *below, keyspaces: narrower(*below).map(|(id, _)| id).collect() });
-            let begun = self.serial.last_job();
-            self.moves.outs.entry(partition).and_modify(|one| (one.only, one.begun) = (only, begun));
-            self.drop_on(step, partition, Bytes::new());
+                .map(|below| KeyspaceFilter { below: *below, keyspaces: narrower(*below).map(|(id, _)| id).collect() });
+            let drop_barrier = self.serial.last_job();
+            self.moves.outs.entry(partition).and_modify(|one| (one.only, one.drop_barrier) = (only, drop_barrier));
+            self.drop_next_batch(step, partition, Bytes::new());
             return;
         }
     }
 
     /// Whether this node is leaving or has left, and owns no partition.
-    pub(super) fn is_going(&self) -> bool {
+    pub(super) fn is_departing(&self) -> bool {
         let member = self.state.members.get(&self.me);
-        member.is_none_or(|member| member.standing == Standing::Leaving) && self.moves.mine.is_empty()
+        member.is_none_or(|member| member.state == MemberState::Leaving) && self.moves.owned.is_empty()
     }
 
-    pub(super) fn drop_on(&mut self, step: &mut Step<'_>, partition: PartitionId, after: Bytes) {
+    pub(super) fn drop_next_batch(&mut self, step: &mut Step<'_>, partition: PartitionId, after: Bytes) {
         let Some(only) = self.moves.outs.get(&partition).map(|one| one.only.clone()) else { return };
-        self.move_job(step, For::Drop(partition), MoveWork::Drop { partition, only, after });
+        self.move_job(step, JobPurpose::Drop(partition), MoveWork::Drop { partition, only, after });
     }
 
     /// Handles the end of a drop of a whole partition, or of its keyspaces with a lower replication factor.
@@ -185,11 +186,11 @@ impl Node {
             // This node may own the partition again. It can't be compared before a purge has stored its watermark.
             self.purge_cluster();
         }
-        let leaves = |out: Out| out.only.is_some() && self.moves.lost > out.begun;
-        if self.moves.survey == Survey::Asked || gone.is_some_and(leaves) {
+        let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
+        if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
             // Survey again: a running survey may still list the partition, or this node lost more of it during the
             // drop.
-            self.moves.jobs.retain(|_, whose| !matches!(whose, For::Survey));
+            self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
             // The survey relies on the digests. If those were wrong, some records may remain, so survey again.
@@ -201,18 +202,18 @@ impl Node {
     /// Handles a survey's result: schedules a handover for each stored (partition, replication factor) that this node
     /// does not own.
     pub(crate) fn surveyed(&mut self, now: MonoUs, held: Vec<(PartitionId, u8)>) {
-        let since = self.serial.last_job();
-        let Moves { mine, outs, kept, .. } = &mut self.moves;
+        let barrier = self.serial.last_job();
+        let Moves { owned, outs, kept, .. } = &mut self.moves;
         for (partition, copies) in held {
-            let is_mine = mine.get(&partition).is_some_and(|least| *least <= copies);
-            if is_mine || kept.outs.get(&partition).is_some_and(|out| out.copies.contains_key(&copies)) {
+            let is_owned = owned.get(&partition).is_some_and(|least| *least <= copies);
+            if is_owned || kept.outs.get(&partition).is_some_and(|out| out.copies.contains_key(&copies)) {
                 continue;
             }
             let known = kept.outs.remove(&partition);
-            let out = outs.entry(partition).or_insert_with(|| known.unwrap_or_else(|| Out::new(now)));
+            let out = outs.entry(partition).or_insert_with(|| known.unwrap_or_else(|| Outgoing::new(now)));
             if let Entry::Vacant(unseen) = out.copies.entry(copies) {
                 unseen.insert(BTreeSet::new());
-                (out.since, out.kept_until) = (since, None);
+                (out.barrier, out.kept_until) = (barrier, None);
                 if matches!(out.progress.phase, Phase::Kept | Phase::Due) {
                     (out.progress.phase, out.progress.at) = (Phase::Waiting, now);
                 }

@@ -1,6 +1,6 @@
 //! Deletes the local records of dropped keyspaces in the background, one batch at a time.
 
-use super::For;
+use super::JobPurpose;
 use crate::model::id::KeyspaceId;
 use crate::model::time::MonoUs;
 use crate::node::{Node, Step};
@@ -16,14 +16,14 @@ pub(super) struct Sweep {
     /// When the next batch is due; `None`: no batch is scheduled.
     at: Option<MonoUs>,
     /// A disk job is deleting a batch.
-    runs: bool,
+    is_running: bool,
     /// The key at which the next batch starts.
     from: Bytes,
 }
 
 impl Sweep {
     pub(super) fn wake(&self) -> Option<MonoUs> {
-        self.at.filter(|_| !self.runs)
+        self.at.filter(|_| !self.is_running)
     }
 }
 
@@ -33,7 +33,7 @@ impl Node {
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {
-            self.moves.ask_at = now;
+            self.moves.propose_at = now;
         }
         self.moves.unreported_drop = unreported;
         let dropped = self.state.dropped_keyspaces();
@@ -45,9 +45,9 @@ impl Node {
     pub(super) fn sweep_tick(&mut self, step: &mut Step<'_>) {
         let sweep = &mut self.moves.sweep;
         if sweep.wake().is_some_and(|at| at <= step.now.mono_us) {
-            (sweep.at, sweep.runs) = (None, true);
+            (sweep.at, sweep.is_running) = (None, true);
             let (next, from) = (KeyspaceId(self.state.keyspace_next), take(&mut sweep.from));
-            self.move_job(step, For::Sweep, MoveWork::Sweep { next, from });
+            self.move_job(step, JobPurpose::Sweep, MoveWork::Sweep { next, from });
         }
     }
 
@@ -55,7 +55,7 @@ impl Node {
     pub(super) fn swept(&mut self, now: MonoUs, outcome: MoveOutcome) {
         let retry_us = self.limits.move_retry_ms * 1_000;
         let sweep = &mut self.moves.sweep;
-        sweep.runs = false;
+        sweep.is_running = false;
         match outcome {
             MoveOutcome::Swept { next: None, .. } => {}
             MoveOutcome::Swept { next: Some(from), .. } => (sweep.from, sweep.at) = (from, Some(now)),

@@ -1,7 +1,7 @@
 //! Connects the scrubber to the node: executes its actions and passes events to it.
 
 use super::fetch::FetchAnswer;
-use super::{Action, DiskFault, ScrubFigures, Scrubber};
+use super::{Action, DiskFault, ScrubStats, Scrubber};
 use crate::model::id::{Key, NodeId, PartitionId};
 use crate::model::time::Now;
 use crate::node::background::context::NodeContext;
@@ -14,8 +14,8 @@ use alloc::vec;
 impl Node {
     /// Scrub statistics since this process started.
     #[must_use]
-    pub fn scrub_figures(&self) -> ScrubFigures {
-        self.scrub.figures()
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.scrub.stats()
     }
 
     /// The latest faults of this node's disk, the oldest first.
@@ -53,31 +53,31 @@ impl Node {
             }
             Action::Fetch { tag, owners, key } => {
                 for owner in owners {
-                    self.scrub_ask(step, owner, tag, key.clone());
+                    self.scrub_send_read(step, owner, tag, key.clone());
                 }
             }
             Action::Compare(partition) => self.sync_soon(partition),
             Action::CompareAgain(partition) => {
-                self.sync_all_anew(step, partition);
+                self.sync_restart_partition(step, partition);
                 self.sync_soon(partition);
             }
-            Action::Leave { partition, copies } => {
+            Action::HandOver { partition, copies } => {
                 self.surveyed(step.now.mono_us, vec![(partition, copies)]);
                 self.moves_tick(step);
             }
         }
     }
 
-    fn scrub_ask(&self, step: &mut Step<'_>, owner: NodeId, tag: Tag, key: Key) {
+    fn scrub_send_read(&self, step: &mut Step<'_>, owner: NodeId, tag: Tag, key: Key) {
         let epoch = self.state.epoch;
-        let table = self.tables.of(epoch);
-        self.send(step, owner, Message::Read { tag, key, epoch, table, want: Want::Record });
+        let ring_digest = self.ring_digests.of(epoch);
+        self.send(step, owner, Message::Read { tag, key, epoch, ring_digest, want: Want::Record });
     }
 
     /// Resends the reads that `peer` has not answered, because its responses may have been lost.
-    pub(crate) fn scrub_ask_again(&self, step: &mut Step<'_>, peer: NodeId) {
+    pub(crate) fn scrub_resend(&self, step: &mut Step<'_>, peer: NodeId) {
         for (tag, key) in self.scrub.unanswered_by(peer) {
-            self.scrub_ask(step, peer, tag, key.clone());
+            self.scrub_send_read(step, peer, tag, key.clone());
         }
     }
 
@@ -91,7 +91,7 @@ impl Node {
     }
 
     /// Handles the outcome of a scrub job on the disk.
-    pub(crate) fn scrubbed(&mut self, step: &mut Step<'_>, job: JobId, outcome: ScrubOutcome) {
+    pub(crate) fn scrub_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: ScrubOutcome) {
         let (scrubber, context) = self.scrubber(step.now);
         if let Some(action) = scrubber.job_ended(&context, job, outcome) {
             self.scrub_act(step, action);
@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// Schedules a check of the bucket in which a client's read or write hit a damaged record.
-    pub(crate) fn scrub_met(&mut self, step: &mut Step<'_>, key: &Key) {
+    pub(crate) fn scrub_damage_found(&mut self, step: &mut Step<'_>, key: &Key) {
         if !self.scrub.is_known_damaged(key) {
             self.scrub.suspect(key.place(self.state.partition_bits));
             self.scrub_tick(step);

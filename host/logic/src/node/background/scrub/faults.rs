@@ -40,7 +40,7 @@ pub struct DiskFault {
     /// When the fault was found, in Unix milliseconds.
     pub found_ms: u64,
     /// When the data was restored from the other owners, in Unix milliseconds; `None`: not yet.
-    pub mended_ms: Option<u64>,
+    pub restored_ms: Option<u64>,
 }
 
 /// The latest faults, the oldest first.
@@ -66,9 +66,9 @@ impl Faults {
     }
 
     /// Marks the matching faults as restored at `now_ms`.
-    pub(super) fn repaired(&mut self, now_ms: u64, matches: impl Fn(&DiskFault) -> bool) {
-        for fault in self.0.iter_mut().filter(|fault| fault.mended_ms.is_none() && matches(fault)) {
-            fault.mended_ms = Some(now_ms);
+    pub(super) fn mark_restored(&mut self, now_ms: u64, matches: impl Fn(&DiskFault) -> bool) {
+        for fault in self.0.iter_mut().filter(|fault| fault.restored_ms.is_none() && matches(fault)) {
+            fault.restored_ms = Some(now_ms);
         }
     }
 }

@@ -55,17 +55,17 @@ impl Scrubber {
         let key = self.damaged.pop_front()?.key;
         if node.state.is_dropped(key.keyspace) {
             // The keyspace was dropped, so no owner has the record.
-            return Some(self.disk_job(node, ScrubWork::Mend { key, record: Record::default() }));
+            return Some(self.disk_job(node, ScrubWork::Restore { key, record: Record::default() }));
         }
         let partition = key.place(node.state.partition_bits).partition;
-        let owners = node.state.tables(partition, key.keyspace).all();
+        let owners = node.state.owners_of(partition, key.keyspace).all();
         // Skip dead owners: they never respond, and a partition with a damaged record can't move, so the wait would
         // never end.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
             let copies = node.state.copies_max(key.keyspace);
-            return (copies > 0).then_some(Action::Leave { partition, copies });
+            return (copies > 0).then_some(Action::HandOver { partition, copies });
         }
         // Without another owner the record stays damaged: reads report it, and the next write replaces it.
         if others.is_empty() {
@@ -104,7 +104,7 @@ impl Scrubber {
         let FetchAnswer { tag, from, outcome } = answer;
         let fetch = self.fetches.get_mut(&tag)?;
         let partition = fetch.key.place(node.state.partition_bits).partition;
-        let serves_reads = node.state.tables(partition, fetch.key.keyspace).read.contains(&from);
+        let serves_reads = node.state.owners_of(partition, fetch.key.keyspace).read.contains(&from);
         match outcome {
             ReadOutcome::Record(record) if fetch.unanswered.remove(&from) => {
                 fetch.is_reliable |= serves_reads;
@@ -130,6 +130,6 @@ impl Scrubber {
         // If no owner that serves reads responded and no copy was found, the record stays damaged, and reads report
         // that. The next pass retries.
         let may_replace = is_reliable || !record.is_empty();
-        may_replace.then(|| self.disk_job(node, ScrubWork::Mend { key, record }))
+        may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }
 }

@@ -19,13 +19,13 @@ enum Task {
     /// Compare a partition, because it holds distrusted records.
     Compare(PartitionId),
     /// Compare the partition of the next restored record, because all writes that the record may lack have ended.
-    CompareRepaired,
+    CompareRestored,
     /// Mark restored records as complete in the store.
     TrustComplete,
     /// Check whether the first suspect bucket is really damaged.
     CheckSuspect,
     /// Scan records, starting at this bucket.
-    Look(Place),
+    Scan(Place),
     /// Start a scan of all records of this node.
     StartPass,
 }
@@ -34,34 +34,34 @@ impl Scrubber {
     /// All pending scrub tasks. Of those that are due, the first in the list runs first.
     fn agenda(&self, limits: &Limits) -> impl Iterator<Item = Due<Task>> {
         let late = self.fetches.iter().map(|(tag, fetch)| Due { at: fetch.deadline, task: Task::GiveUpFetch(*tag) });
-        let has_room = self.fetches.len() < FETCHES_MAX;
-        let damaged = self.damaged.front().filter(|_| has_room);
+        let has_capacity = self.fetches.len() < FETCHES_MAX;
+        let damaged = self.damaged.front().filter(|_| has_capacity);
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
         // Restored records are sorted by `writes_end`.
-        let repaired = self.repaired.iter().find(|repaired| !repaired.is_compared);
-        let compare_repaired = repaired.map(|r| Due { at: r.writes_end, task: Task::CompareRepaired });
+        let restored = self.restored.iter().find(|restored| !restored.is_compared);
+        let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
         let read = self.next_read(limits);
-        late.chain(fetch).chain(compare).chain(compare_repaired).chain(trust).chain(read)
+        late.chain(fetch).chain(compare).chain(compare_restored).chain(trust).chain(read)
     }
 
     /// The next disk read, by priority: suspect buckets, an operator's request, the periodic pass. Only one read runs
     /// at a time.
     fn next_read(&self, limits: &Limits) -> Option<Due<Task>> {
-        if self.jobs.values().any(|work| matches!(work, ScrubWork::Look { .. } | ScrubWork::Check { .. })) {
+        if self.jobs.values().any(|work| matches!(work, ScrubWork::Scan { .. } | ScrubWork::Check { .. })) {
             return None;
         }
         if !self.suspects.is_empty() {
             return Some(Due { at: 0, task: Task::CheckSuspect });
         }
         if let Some(place) = self.requested.front() {
-            return Some(Due { at: 0, task: Task::Look(*place) });
+            return Some(Due { at: 0, task: Task::Scan(*place) });
         }
         let within_budget = self.budget.ready_at(limits.scrub_bytes_per_second);
         match self.pass {
-            Some(pass) => Some(Due { at: within_budget, task: Task::Look(pass.next) }),
+            Some(pass) => Some(Due { at: within_budget, task: Task::Scan(pass.next) }),
             None if self.owned.is_empty() => None,
             None => Some(Due { at: self.next_pass.max(within_budget), task: Task::StartPass }),
         }
@@ -101,10 +101,10 @@ impl Scrubber {
                 self.compare(node, partition);
                 Some(Action::Compare(partition))
             }
-            Task::CompareRepaired => {
-                let repaired = self.repaired.iter_mut().find(|repaired| !repaired.is_compared)?;
-                repaired.is_compared = true;
-                let place = repaired.key.place(node.state.partition_bits);
+            Task::CompareRestored => {
+                let restored = self.restored.iter_mut().find(|restored| !restored.is_compared)?;
+                restored.is_compared = true;
+                let place = restored.key.place(node.state.partition_bits);
                 Some(self.distrust(node, place))
             }
             Task::TrustComplete => {
@@ -117,7 +117,7 @@ impl Scrubber {
                 let Place { partition, bucket } = self.suspects.pop_front()?;
                 Some(self.disk_job(node, ScrubWork::Check { partition, bucket }))
             }
-            Task::Look(Place { partition, bucket }) => Some(self.disk_job(node, ScrubWork::Look { partition, bucket })),
+            Task::Scan(Place { partition, bucket }) => Some(self.disk_job(node, ScrubWork::Scan { partition, bucket })),
             Task::StartPass => {
                 let next = Place { partition: self.partition_after(self.last_read)?, bucket: 0 };
                 self.next_pass = node.now.mono_us + node.limits.scrub_period_ms * 1_000;

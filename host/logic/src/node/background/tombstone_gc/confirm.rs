@@ -3,14 +3,14 @@
 //! An owner compares the partition, all epochs in one session, with each other owner that has also closed the epoch. It
 //! then flushes its store and proposes `Confirm`.
 
-use super::For;
+use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::time::MonoUs;
-use crate::node::background::anti_entropy::{Mover, Pair};
-use crate::node::{Node, SOON, Step};
+use crate::node::background::anti_entropy::{Pair, Purpose};
+use crate::node::{Node, SHORT_RETRY_DIVISOR, Step};
 use crate::protocol::exchange::SyncRefused;
-use crate::protocol::job::SealWork;
+use crate::protocol::job::GcWork;
 use crate::replica::sync::End;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -50,13 +50,14 @@ impl Node {
             }
         }
         let stale = |(partition, one): (&PartitionId, &Confirming)| {
-            let said = self.state.confirmed(*partition, self.me) >= one.closed || !self.state.knows_closing(one.closed);
-            (one.closed > Epoch(0) && said || !self.waits_for_me(*partition)).then_some(*partition)
+            let is_obsolete =
+                self.state.confirmed(*partition, self.me) >= one.closed || !self.state.knows_closing(one.closed);
+            (one.closed > Epoch(0) && is_obsolete || !self.needs_confirmation(*partition)).then_some(*partition)
         };
         for partition in self.gc.confirming.iter().filter_map(stale).collect::<Vec<_>>() {
             self.unconfirm(partition);
         }
-        let new = |p: &PartitionId| !self.gc.confirming.contains_key(p) && self.waits_for_me(*p);
+        let new = |p: &PartitionId| !self.gc.confirming.contains_key(p) && self.needs_confirmation(*p);
         for partition in self.state.partitions().filter(new).collect::<Vec<_>>() {
             self.gc.confirming.insert(partition, Confirming { due: now, ..Confirming::default() });
             self.gc.due.insert((now, partition));
@@ -65,18 +66,18 @@ impl Node {
 
     /// Whether the partition's GC watermark waits for this node's confirmation, and no move or former owner blocks
     /// that.
-    fn waits_for_me(&self, partition: PartitionId) -> bool {
+    fn needs_confirmation(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
-        let is_mine = state.sealers(partition).contains(&me) && !state.is_moving(partition);
+        let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
         let is_alone = state.leftovers(partition).next().is_none();
         is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
     }
 
     /// Restarts a partition's confirmation after a pause.
-    fn confirm_anew(&mut self, now: MonoUs, partition: PartitionId) {
+    fn confirm_restart(&mut self, now: MonoUs, partition: PartitionId) {
         self.unconfirm(partition);
         self.gc.confirming.insert(partition, Confirming::default());
-        self.put_off_confirming(now, partition, false);
+        self.confirm_postpone(now, partition, false);
     }
 
     fn unconfirm(&mut self, partition: PartitionId) {
@@ -84,31 +85,31 @@ impl Node {
         if let Some(one) = gc.confirming.remove(&partition) {
             gc.due.remove(&(one.due, partition));
         }
-        gc.ripe.remove(&partition);
-        gc.held.remove(&partition);
+        gc.unflushed.remove(&partition);
+        gc.flushed.remove(&partition);
     }
 
     /// When to flush the compared partitions: as soon as no comparison is running, or after `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
-        if gc.ripe.is_empty() || gc.flushing {
+        if gc.unflushed.is_empty() || gc.flushing {
             return None;
         }
         let is_comparing = gc.confirming.values().any(|one| matches!(one.phase, Phase::Comparing(_)));
-        Some(if is_comparing { gc.ripe_since + self.limits.move_retry_ms * 1_000 } else { 0 })
+        Some(if is_comparing { gc.unflushed_since + self.limits.move_retry_ms * 1_000 } else { 0 })
     }
 
     pub(super) fn flush_compared(&mut self, step: &mut Step<'_>) {
-        let ripe = core::mem::take(&mut self.gc.ripe);
+        let unflushed = core::mem::take(&mut self.gc.unflushed);
         let closed = |partition: PartitionId| self.gc.confirming.get(&partition).map(|one| one.closed);
-        let ripe = ripe.into_iter().filter_map(|p| closed(p).map(|closed| (p, closed))).collect();
+        let unflushed = unflushed.into_iter().filter_map(|p| closed(p).map(|closed| (p, closed))).collect();
         self.gc.flushing = true;
-        self.seal_job(step, For::Flush(ripe), SealWork::Flush);
+        self.gc_job(step, JobPurpose::Flush(unflushed), GcWork::Flush);
     }
 
     /// The partition that is compared next, and when.
     pub(super) fn next_to_confirm(&self) -> Option<(MonoUs, PartitionId)> {
-        let may_begin = self.sync_has_room() && self.knows_purged();
+        let may_begin = self.sync_has_capacity() && self.knows_purged();
         self.gc.due.first().copied().filter(|_| may_begin)
     }
 
@@ -120,8 +121,8 @@ impl Node {
         }
     }
 
-    fn put_off_confirming(&mut self, now: MonoUs, partition: PartitionId, soon: bool) {
-        let pause = self.limits.move_retry_ms * 1_000 / if soon { SOON } else { 1 };
+    fn confirm_postpone(&mut self, now: MonoUs, partition: PartitionId, soon: bool) {
+        let pause = self.limits.move_retry_ms * 1_000 / if soon { SHORT_RETRY_DIVISOR } else { 1 };
         if let Some(one) = self.gc.confirming.get_mut(&partition) {
             (one.phase, one.due) = (Phase::Waiting, now + pause);
             self.gc.due.insert((one.due, partition));
@@ -132,7 +133,7 @@ impl Node {
     fn confirm(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let doubts = self.scrub.may_lack_writes_in(partition, self.state.partition_bits);
-        let may = self.comparable(partition).is_some() && !doubts;
+        let may = self.comparable_epoch(partition).is_some() && !doubts;
         let (before, closed) = (self.state.confirmed(partition, self.me), self.gc.closed);
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
         if one.compared.is_empty() {
@@ -141,35 +142,35 @@ impl Node {
         if !may || one.closed <= before {
             one.closed = Epoch(0);
             one.compared.clear();
-            return self.put_off_confirming(now, partition, true);
+            return self.confirm_postpone(now, partition, true);
         }
         let missing = |node: &NodeId| *node != self.me && !one.compared.contains(node);
-        let mut missing: Vec<NodeId> = self.state.sealers(partition).iter().copied().filter(missing).collect();
+        let mut missing: Vec<NodeId> = self.state.gc_owners(partition).iter().copied().filter(missing).collect();
         if missing.is_empty() {
             one.phase = Phase::Compared;
-            if self.gc.ripe.is_empty() {
-                self.gc.ripe_since = now;
+            if self.gc.unflushed.is_empty() {
+                self.gc.unflushed_since = now;
             }
-            self.gc.ripe.insert(partition);
+            self.gc.unflushed.insert(partition);
             return;
         }
-        let turn = self.serial.last() as usize % missing.len();
-        missing.rotate_left(turn);
+        let offset = self.serial.last() as usize % missing.len();
+        missing.rotate_left(offset);
         let Some(node) = missing.into_iter().find(|node| self.is_linked(*node)) else {
-            return self.put_off_confirming(now, partition, false);
+            return self.confirm_postpone(now, partition, false);
         };
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
         let closed = one.closed;
         one.phase = Phase::Comparing(node);
-        if !self.sync_move(step, (partition, node), Mover::Seal(closed)) {
+        if !self.sync_start_full(step, (partition, node), Purpose::Gc(closed)) {
             // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
-            self.put_off_confirming(now, partition, true);
+            self.confirm_postpone(now, partition, true);
         }
     }
 
     /// Handles the end of a comparison for tombstone GC. `end` is `None` after a timeout, a lost connection or an epoch
     /// change.
-    pub(crate) fn seal_compared(&mut self, step: &Step<'_>, (partition, node): Pair, end: Option<End>) {
+    pub(crate) fn gc_compared(&mut self, step: &Step<'_>, (partition, node): Pair, end: Option<End>) {
         let now = step.now.mono_us;
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
         // The comparison may have started before a ring change.
@@ -177,16 +178,16 @@ impl Node {
             return;
         }
         match end {
-            Some(End::Clean | End::Mended) => {
+            Some(End::Clean | End::Repaired) => {
                 (one.phase, one.due) = (Phase::Waiting, now);
                 one.compared.insert(node);
                 self.gc.due.insert((now, partition));
             }
-            None | Some(End::Cut | End::Refused(SyncRefused::OtherEpoch(_) | SyncRefused::Busy)) => {
-                self.put_off_confirming(now, partition, true);
+            None | Some(End::StepLimit | End::Refused(SyncRefused::OtherEpoch(_) | SyncRefused::Busy)) => {
+                self.confirm_postpone(now, partition, true);
             }
-            Some(End::Partial | End::PluginDrift | End::Unready | End::Refused(_) | End::Nonsense) => {
-                self.put_off_confirming(now, partition, false);
+            Some(End::Partial | End::PluginDrift | End::Unready | End::Refused(_) | End::InvalidAnswer) => {
+                self.confirm_postpone(now, partition, false);
             }
         }
     }
@@ -201,26 +202,26 @@ impl Node {
                 continue;
             }
             if done {
-                self.gc.held.insert(partition);
+                self.gc.flushed.insert(partition);
             } else {
-                self.put_off_confirming(now, partition, false);
+                self.confirm_postpone(now, partition, false);
             }
         }
-        self.says_soon(now);
+        self.gc_propose_soon(now);
     }
 
     /// The `Confirm` entry for the flushed partitions with the earliest closed epoch.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
-        for partition in self.gc.held.clone() {
+        for partition in self.gc.flushed.clone() {
             // If scrub found corruption after the comparison, the disk may lack records that were compared.
             if self.scrub.may_lack_writes_in(partition, bits) {
-                self.confirm_anew(now, partition);
+                self.confirm_restart(now, partition);
             }
         }
         let of = |partition: &PartitionId| self.gc.confirming.get(partition).map(|one| one.closed);
-        let closed = self.gc.held.iter().filter_map(of).min()?;
-        let same = self.gc.held.iter().copied().filter(|partition| of(partition) == Some(closed));
+        let closed = self.gc.flushed.iter().filter_map(of).min()?;
+        let same = self.gc.flushed.iter().copied().filter(|partition| of(partition) == Some(closed));
         let partitions: Vec<PartitionId> = same.take(CONFIRM_MAX).collect();
         Some(Entry::Confirm { node: self.me, closed, changes: self.state.changes, partitions })
     }

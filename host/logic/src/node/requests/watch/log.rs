@@ -93,7 +93,7 @@ impl ChangeLog {
     pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a Entry>> {
         let feed = self.feeds.get(&Scope::of(span)).filter(|feed| (feed.first..=self.head).contains(&position))?;
         let at = feed.entries.partition_point(|entry| entry.position < position);
-        Some(feed.entries.range(at..).filter(|entry| span.holds(&entry.engine_key)))
+        Some(feed.entries.range(at..).filter(|entry| span.contains(&entry.engine_key)))
     }
 
     pub(super) fn wait(&mut self, tag: Tag, span: Span) {
@@ -112,7 +112,7 @@ impl ChangeLog {
     /// Appends an entry at [`Self::head`], and returns the polls that waited for it.
     pub(super) fn push(&mut self, scope: Scope, engine_key: Bytes, bytes_max: usize) -> Vec<Tag> {
         let Some(feed) = self.feeds.get_mut(&scope) else { return Vec::new() };
-        let woken = feed.waiting.extract_if(.., |(_, span)| span.holds(&engine_key));
+        let woken = feed.waiting.extract_if(.., |(_, span)| span.contains(&engine_key));
         let woken: Vec<Tag> = woken.map(|(tag, _)| tag).collect();
         self.waiting -= woken.len();
         self.bytes += ENTRY_BYTES + engine_key.len();

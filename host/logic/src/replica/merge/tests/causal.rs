@@ -4,7 +4,7 @@ use super::super::*;
 use crate::index::digest::{Age, Range};
 use crate::model::id::{Epoch, NodeId};
 use crate::protocol::job::{ScrubOutcome, ScrubWork};
-use crate::testing::{CARTS, Disk, PARTITION_BITS, Rules, formed, job, key, version};
+use crate::testing::{CARTS, Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use proptest::prelude::*;
 
 fn cart() -> Key {
@@ -12,9 +12,9 @@ fn cart() -> Key {
 }
 
 /// A write at its coordinator, at clock `at`. It has no dot yet.
-fn named_here(at: u64, value: &str, past: &Context) -> WriteJob {
+fn local_write(at: u64, value: &str, superseded: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
-    WriteJob { mint: Some(at), past: past.clone(), policy: policy(), ..job(&cart(), version) }
+    WriteJob { allocate_dot: Some(at), superseded: superseded.clone(), policy: policy(), ..job(&cart(), version) }
 }
 
 fn policy() -> Policy {
@@ -22,14 +22,14 @@ fn policy() -> Policy {
 }
 
 /// A copy of `job` with its allocated dot, as another owner receives it from the coordinator or from a hint.
-fn elsewhere(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
-    let mut job = WriteJob { mint: None, fresh, ..job.clone() };
+fn replicated(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
+    let mut job = WriteJob { allocate_dot: None, fresh, ..job.clone() };
     job.version.dot.counter = counter;
     job
 }
 
-fn absorbed(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
-    absorb(disk.ports(&Rules::Work), jobs).0
+fn commit_group(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
+    merge_writes(disk.ports(&FakeResolver::Work), jobs).0
 }
 
 /// The values and the causal context that a read returns.
@@ -43,13 +43,19 @@ fn read(disk: &Disk) -> (Vec<String>, Context) {
 fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
     let disk = Disk::default();
     let nothing = Context::default();
-    let both = [named_here(10, "milk", &nothing), named_here(11, "eggs", &nothing)];
-    assert_eq!(absorbed(&disk, &both), [10, 11].map(|counter| WriteOutcome::Minted { counter }));
+    let both = [local_write(10, "milk", &nothing), local_write(11, "eggs", &nothing)];
+    assert_eq!(commit_group(&disk, &both), [10, 11].map(|counter| WriteOutcome::DotAllocated { counter }));
     let (seen, context) = read(&disk);
     assert_eq!((seen, context.spans().len()), (vec!["milk".into(), "eggs".into()], 1));
-    assert_eq!(absorbed(&disk, &[named_here(12, "bread", &nothing)]), [WriteOutcome::Minted { counter: 12 }]);
+    assert_eq!(
+        commit_group(&disk, &[local_write(12, "bread", &nothing)]),
+        [WriteOutcome::DotAllocated { counter: 12 }]
+    );
     // The context covers milk and eggs, but not bread.
-    assert_eq!(absorbed(&disk, &[named_here(20, "milk, eggs", &context)]), [WriteOutcome::Minted { counter: 13 }]);
+    assert_eq!(
+        commit_group(&disk, &[local_write(20, "milk, eggs", &context)]),
+        [WriteOutcome::DotAllocated { counter: 13 }]
+    );
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
     disk.restart();
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
@@ -58,14 +64,14 @@ fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
 #[test]
 fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let (here, there) = (Disk::default(), Disk::default());
-    let first = named_here(10, "milk", &Context::default());
-    absorbed(&here, std::slice::from_ref(&first));
-    let second = named_here(20, "eggs", &read(&here).1);
-    assert_eq!(absorbed(&here, std::slice::from_ref(&second)), [WriteOutcome::Minted { counter: 11 }]);
-    assert_eq!(absorbed(&there, &[elsewhere(&second, 11, true)]), [WriteOutcome::Held]);
+    let first = local_write(10, "milk", &Context::default());
+    commit_group(&here, std::slice::from_ref(&first));
+    let second = local_write(20, "eggs", &read(&here).1);
+    assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [WriteOutcome::DotAllocated { counter: 11 }]);
+    assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
     // The superseded write arrives late, directly or as a hint. It is acknowledged, and needs no new timestamp.
     for fresh in [true, false] {
-        assert_eq!(absorbed(&there, &[elsewhere(&first, 10, fresh)]), [WriteOutcome::Held]);
+        assert_eq!(commit_group(&there, &[replicated(&first, 10, fresh)]), [WriteOutcome::Stored]);
         assert_eq!(read(&there), read(&here));
     }
 }
@@ -73,50 +79,53 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
 #[test]
 fn a_delete_with_the_full_context_supersedes_all_siblings() {
     let disk = Disk::default();
-    absorbed(&disk, &[named_here(10, "milk", &Context::default()), named_here(11, "eggs", &Context::default())]);
-    let mut delete = named_here(20, "", &read(&disk).1);
+    commit_group(&disk, &[local_write(10, "milk", &Context::default()), local_write(11, "eggs", &Context::default())]);
+    let mut delete = local_write(20, "", &read(&disk).1);
     delete.version = version(1, 0, Hlc(20), None);
-    absorbed(&disk, &[delete]);
+    commit_group(&disk, &[delete]);
     assert_eq!(read(&disk).0, ["deleted"]);
 }
 
 #[test]
 fn a_retimestamped_write_keeps_its_dot_and_earlier_contexts_cover_it() {
     let disk = Disk::default();
-    let first = named_here(10, "milk", &Context::default());
-    absorbed(&disk, std::slice::from_ref(&first));
+    let first = local_write(10, "milk", &Context::default());
+    commit_group(&disk, std::slice::from_ref(&first));
     let seen = read(&disk).1;
-    let mut again = elsewhere(&first, 10, true);
+    let mut again = replicated(&first, 10, true);
     again.version.written = Hlc(30);
-    assert_eq!(absorbed(&disk, std::slice::from_ref(&again)), [WriteOutcome::Held]);
+    assert_eq!(commit_group(&disk, std::slice::from_ref(&again)), [WriteOutcome::Stored]);
     assert_eq!(disk.record(&cart()).latest(), Some(Hlc(30)));
     assert_eq!(
-        absorbed(&disk, &[elsewhere(&first, 10, false)]),
-        [WriteOutcome::Held],
+        commit_group(&disk, &[replicated(&first, 10, false)]),
+        [WriteOutcome::Stored],
         "the older timestamp changes nothing"
     );
     assert_eq!(disk.record(&cart()).latest(), Some(Hlc(30)));
-    absorbed(&disk, &[named_here(40, "eggs", &seen)]);
-    assert_eq!(absorbed(&disk, &[again]), [WriteOutcome::Held]);
+    commit_group(&disk, &[local_write(40, "eggs", &seen)]);
+    assert_eq!(commit_group(&disk, &[again]), [WriteOutcome::Stored]);
     assert_eq!(read(&disk).0, ["eggs"]);
 }
 
 #[test]
 fn the_dots_of_a_lost_record_are_never_allocated_again() {
     let (disk, other) = (Disk::default(), Disk::default());
-    let writes: Vec<WriteJob> = (10..13).map(|at| named_here(at, "v", &Context::default())).collect();
-    absorbed(&disk, &writes);
-    absorbed(&other, &[elsewhere(&writes[0], 10, true)]);
+    let writes: Vec<WriteJob> = (10..13).map(|at| local_write(at, "v", &Context::default())).collect();
+    commit_group(&disk, &writes);
+    commit_group(&other, &[replicated(&writes[0], 10, true)]);
     disk.damage(&cart());
     disk.restart();
-    let mend = ScrubWork::Mend { key: cart(), record: other.record(&cart()) };
-    assert_eq!(crate::replica::scrub::work(disk.ports(&Rules::Work), &mend), ScrubOutcome::Mended);
+    let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
+    assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
     // The other owner had only the first of the three writes.
-    absorbed(&disk, &[elsewhere(&writes[0], 10, false)]);
-    assert_eq!(absorbed(&disk, &[named_here(50, "new", &Context::default())]), [WriteOutcome::Minted { counter: 50 }]);
+    commit_group(&disk, &[replicated(&writes[0], 10, false)]);
     assert_eq!(
-        absorbed(&disk, &[named_here(60, "newer", &Context::default())]),
-        [WriteOutcome::Minted { counter: 51 }]
+        commit_group(&disk, &[local_write(50, "new", &Context::default())]),
+        [WriteOutcome::DotAllocated { counter: 50 }]
+    );
+    assert_eq!(
+        commit_group(&disk, &[local_write(60, "newer", &Context::default())]),
+        [WriteOutcome::DotAllocated { counter: 51 }]
     );
 }
 
@@ -124,22 +133,22 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
 fn siblings_are_bounded_until_a_write_supersedes_them() {
     let disk = Disk::default();
     for at in 1..=SIBLINGS_MAX as u64 {
-        assert!(absorbed(&disk, &[named_here(at, "v", &Context::default())])[0].is_held());
+        assert!(commit_group(&disk, &[local_write(at, "v", &Context::default())])[0].is_stored());
     }
     let refused = WriteOutcome::Refused(Refused::TooManySiblings);
-    assert_eq!(absorbed(&disk, &[named_here(100, "one more", &Context::default())]), [refused]);
+    assert_eq!(commit_group(&disk, &[local_write(100, "one more", &Context::default())]), [refused]);
     let (seen, context) = read(&disk);
     assert_eq!(seen.len(), SIBLINGS_MAX, "none was lost");
-    assert!(absorbed(&disk, &[named_here(101, "all of them", &context)])[0].is_held());
+    assert!(commit_group(&disk, &[local_write(101, "all of them", &context)])[0].is_stored());
     assert_eq!(read(&disk).0, ["all of them"]);
 }
 
 #[test]
 fn a_context_with_a_future_dot_is_refused_and_changes_nothing() {
     let disk = Disk::default();
-    absorbed(&disk, &[named_here(10, "milk", &Context::default())]);
+    commit_group(&disk, &[local_write(10, "milk", &Context::default())]);
     let forged = [Dot { counter: 1 << 60, ..version(1, 0, Hlc(1), None).dot }].into_iter().collect();
-    assert_eq!(absorbed(&disk, &[named_here(20, "lost?", &forged)]), [WriteOutcome::Refused(Refused::Damaged)]);
+    assert_eq!(commit_group(&disk, &[local_write(20, "lost?", &forged)]), [WriteOutcome::Refused(Refused::Damaged)]);
     assert_eq!(read(&disk).0, ["milk"]);
 }
 
@@ -147,25 +156,26 @@ fn a_context_with_a_future_dot_is_refused_and_changes_nothing() {
 fn a_version_that_a_resolver_drops_in_a_causal_keyspace_is_superseded() {
     let disk = Disk::default();
     let lww = formed(1, (1, 1, 1)).keyspaces[&crate::testing::LWW].policy();
-    let settled =
-        |at, value| WriteJob { policy: Policy { causal: true, ..lww }, ..named_here(at, value, &Context::default()) };
-    absorbed(&disk, &[settled(10, "milk"), settled(11, "eggs")]);
+    let resolved =
+        |at, value| WriteJob { policy: Policy { causal: true, ..lww }, ..local_write(at, value, &Context::default()) };
+    commit_group(&disk, &[resolved(10, "milk"), resolved(11, "eggs")]);
     assert_eq!(read(&disk).0, ["eggs"]);
     let dropped = Dot { counter: 10, ..version(1, 0, Hlc(1), None).dot };
-    assert!(disk.record(&cart()).past().covers(dropped));
+    assert!(disk.record(&cart()).superseded().covers(dropped));
 }
 
 #[test]
 fn owners_keep_siblings_and_never_call_an_at_read_resolver() {
     let disk = Disk::default();
     let policy = formed(1, (1, 1, 1)).keyspaces[&crate::testing::UNIONS].policy();
-    let blind = |at, value| WriteJob { policy, ..named_here(at, value, &Context::default()) };
-    let (_, figures) = absorb(disk.ports(&Rules::Fail), &[blind(10, "milk"), blind(11, "eggs")]);
-    assert_eq!((read(&disk).0, figures.conflicts, figures.unsettled), (vec!["milk".to_string(), "eggs".into()], 0, 0));
-    let merged = merge(&Rules::Fail, policy, [disk.record(&cart())]);
+    let blind = |at, value| WriteJob { policy, ..local_write(at, value, &Context::default()) };
+    let (_, stats) = merge_writes(disk.ports(&FakeResolver::Fail), &[blind(10, "milk"), blind(11, "eggs")]);
+    assert_eq!((read(&disk).0, stats.conflicts, stats.unresolved), (vec!["milk".to_string(), "eggs".into()], 0, 0));
+    let merged = merge(&FakeResolver::Fail, policy, [disk.record(&cart())]);
     assert_eq!(merged.versions().len(), 2);
     let more: Vec<WriteJob> = (20..20 + SIBLINGS_MAX as u64).map(|at| blind(at, "more")).collect();
-    let outcomes: Vec<WriteOutcome> = more.iter().flat_map(|job| absorbed(&disk, std::slice::from_ref(job))).collect();
+    let outcomes: Vec<WriteOutcome> =
+        more.iter().flat_map(|job| commit_group(&disk, std::slice::from_ref(job))).collect();
     let refused = WriteOutcome::Refused(Refused::TooManySiblings);
     assert!(outcomes.ends_with(&[refused.clone(), refused]), "{outcomes:?}");
 }
@@ -181,7 +191,7 @@ enum Act {
         owner: usize,
     },
     /// One owner sends its record to another owner, one version at a time.
-    Tell {
+    Replicate {
         from: usize,
         to: usize,
     },
@@ -194,7 +204,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
     let act = prop_oneof![
         (0usize..3, prop::option::of(0usize..3)).prop_map(|(owner, saw)| Act::Write { owner, saw }),
         (0usize..3).prop_map(|owner| Act::Read { owner }),
-        (0usize..3, 0usize..3).prop_map(|(from, to)| Act::Tell { from, to }),
+        (0usize..3, 0usize..3).prop_map(|(from, to)| Act::Replicate { from, to }),
         (0usize..3).prop_map(|owner| Act::Restart { owner }),
     ];
     prop::collection::vec(act, 1..40)
@@ -208,35 +218,35 @@ proptest! {
     #[test]
     fn owners_converge_to_the_versions_that_no_write_superseded(acts in acts()) {
         let disks = [Disk::default(), Disk::default(), Disk::default()];
-        let tell = |from: usize, to: usize| {
-            let (versions, past) = disks[from].record(&cart()).into_parts();
+        let replicate = |from: usize, to: usize| {
+            let (versions, superseded) = disks[from].record(&cart()).into_parts();
             for version in versions {
-                let told = WriteJob { past: past.clone(), ..job(&cart(), version) };
-                let told = WriteJob { fresh: false, policy: policy(), ..told };
-                assert_eq!(absorbed(&disks[to], &[told]), [WriteOutcome::Held]);
+                let copy = WriteJob { superseded: superseded.clone(), ..job(&cart(), version) };
+                let copy = WriteJob { fresh: false, policy: policy(), ..copy };
+                assert_eq!(commit_group(&disks[to], &[copy]), [WriteOutcome::Stored]);
             }
         };
         let (mut contexts, mut writes) = (vec![Context::default(); 3], Vec::new());
         for (at, act) in (100u64..).zip(acts) {
             match act {
                 Act::Write { owner, saw } => {
-                    let past = saw.map(|saw| contexts[saw].clone()).unwrap_or_default();
-                    let mut write = named_here(at, &at.to_string(), &past);
+                    let superseded = saw.map(|saw| contexts[saw].clone()).unwrap_or_default();
+                    let mut write = local_write(at, &at.to_string(), &superseded);
                     (write.version.dot.node, write.fresh) = (NodeId(1 + owner as u64), false);
-                    let outcomes = absorbed(&disks[owner], &[write]);
-                    let WriteOutcome::Minted { counter } = outcomes[0] else { panic!("{outcomes:?}") };
+                    let outcomes = commit_group(&disks[owner], &[write]);
+                    let WriteOutcome::DotAllocated { counter } = outcomes[0] else { panic!("{outcomes:?}") };
                     let dot = Dot { node: NodeId(1 + owner as u64), counter, ..version(1, 0, Hlc(1), None).dot };
-                    writes.push((at, dot, past));
+                    writes.push((at, dot, superseded));
                 }
                 Act::Read { owner } => contexts[owner] = disks[owner].record(&cart()).context(),
-                Act::Tell { from, to } => tell(from, to),
+                Act::Replicate { from, to } => replicate(from, to),
                 Act::Restart { owner } => disks[owner].restart(),
             }
         }
         for (from, to) in [(0, 1), (1, 2), (2, 0), (0, 1)] {
-            tell(from, to);
+            replicate(from, to);
         }
-        let lives = |dot: Dot| !writes.iter().any(|(_, _, past)| past.covers(dot));
+        let lives = |dot: Dot| !writes.iter().any(|(_, _, superseded)| superseded.covers(dot));
         let expected: Vec<u64> = writes.iter().filter(|(_, dot, _)| lives(*dot)).map(|(at, ..)| *at).collect();
         let partition = cart().place(PARTITION_BITS).partition;
         let (epoch, purged, closed) = (Epoch(1), Epoch(0), Epoch(0));
@@ -246,8 +256,8 @@ proptest! {
             there.sort_unstable();
             prop_assert_eq!(&there, &expected);
             prop_assert_eq!(disk.record(&cart()), disks[0].record(&cart()));
-            prop_assert_eq!(disk.digests(|d| d.sums(range)), disks[0].digests(|d| d.sums(range)));
-            prop_assert_eq!(disk.recomputed().sums(range), disks[0].digests(|d| d.sums(range)));
+            prop_assert_eq!(disk.digests(|d| d.bucket_digests(range)), disks[0].digests(|d| d.bucket_digests(range)));
+            prop_assert_eq!(disk.recomputed().bucket_digests(range), disks[0].digests(|d| d.bucket_digests(range)));
         }
     }
 }
@@ -255,20 +265,20 @@ proptest! {
 #[test]
 fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let (here, there) = (Disk::default(), Disk::default());
-    let old = elsewhere(&named_here(10, "milk", &Context::default()), 10, false);
-    absorbed(&there, std::slice::from_ref(&old));
-    absorbed(&here, std::slice::from_ref(&old));
+    let old = replicated(&local_write(10, "milk", &Context::default()), 10, false);
+    commit_group(&there, std::slice::from_ref(&old));
+    commit_group(&here, std::slice::from_ref(&old));
     let seen = read(&here).1;
-    let one = elsewhere(&named_here(11, "eggs", &seen), 11, false);
-    let two = elsewhere(&named_here(12, "bread", &Context::default()), 12, false);
-    absorbed(&here, &[one.clone(), two.clone()]);
+    let one = replicated(&local_write(11, "eggs", &seen), 11, false);
+    let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
+    commit_group(&here, &[one.clone(), two.clone()]);
     // Anti-entropy sends each version separately, and the superseded dots with the last version. Here the first version
     // is missing, as if the disk had refused it.
-    let last = WriteJob { past: seen, beside: vec![one.version.dot], ..two };
-    assert_eq!(absorbed(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
+    let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
+    assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);
-    let first = WriteJob { past: Context::default(), ..one };
-    assert_eq!(absorbed(&there, &[first, last]), [WriteOutcome::Held, WriteOutcome::Held]);
+    let first = WriteJob { superseded: Context::default(), ..one };
+    assert_eq!(commit_group(&there, &[first, last]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!(read(&there), read(&here));
     assert_eq!(read(&there).0, ["eggs", "bread"]);
 }

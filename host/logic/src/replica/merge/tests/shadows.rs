@@ -3,19 +3,19 @@
 use super::*;
 use crate::cluster::Shadow;
 use crate::port::StoreError;
-use crate::replica::shadow::{Book, Findings};
-use crate::testing::{FIRST_CODE, LWW, LWW_CODE, Tallies};
+use crate::replica::shadow::{Findings, TrialLog};
+use crate::testing::{FIRST_PLUGIN, LWW, LWW_PLUGIN, Tallies};
 
 /// First-write-wins as the shadow of last-write-wins.
 fn shadows() -> Shadows {
-    [(LWW, Shadow { active: LWW_CODE, candidate: FIRST_CODE, runs: true })].into()
+    [(LWW, Shadow { active: LWW_PLUGIN, candidate: FIRST_PLUGIN, runs: true })].into()
 }
 
-fn gathered(disk: &Disk, rules: Rules, shadows: &Shadows, jobs: &[WriteJob]) -> Vec<Trial> {
-    absorb_shadowed(disk.ports(&rules), jobs, shadows).2
+fn collect_trials(disk: &Disk, rules: FakeResolver, shadows: &Shadows, jobs: &[WriteJob]) -> Vec<Trial> {
+    merge_writes_shadowed(disk.ports(&rules), jobs, shadows).2
 }
 
-fn run(trials: &[Trial], rules: Rules) -> Findings {
+fn run(trials: &[Trial], rules: FakeResolver) -> Findings {
     let [trial] = trials else { panic!("{trials:?}") };
     trial.run(&rules, &Tallies)
 }
@@ -29,10 +29,10 @@ proptest! {
         how in 0usize..5,
         breaks in any::<bool>(),
     ) {
-        let rules = [Rules::Work, Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack][how];
+        let rules = [FakeResolver::Work, FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing][how];
         let (one, other) = (Disk::default(), Disk::default());
-        let mut book = Book::default();
-        book.turn(&shadows());
+        let mut log = TrialLog::default();
+        log.set_shadows(&shadows());
         let jobs: Vec<WriteJob> = writes.iter().map(|(name, node, written, fresh)| {
             WriteJob { fresh: *fresh, ..put(&format!("k{name}"), *node, *written) }
         }).collect();
@@ -40,22 +40,22 @@ proptest! {
             let error = (breaks && i == 1).then(|| StoreError::Io("injected failure".into()));
             one.fail(error.clone());
             other.fail(error.clone());
-            let alone = absorb(one.ports(&Rules::Work), group);
-            let (outcomes, figures, trials) = absorb_shadowed(other.ports(&Rules::Work), group, &shadows());
-            prop_assert_eq!(alone, (outcomes, figures));
+            let alone = merge_writes(one.ports(&FakeResolver::Work), group);
+            let (outcomes, stats, trials) = merge_writes_shadowed(other.ports(&FakeResolver::Work), group, &shadows());
+            prop_assert_eq!(alone, (outcomes, stats));
             prop_assert!(trials.is_empty() || error.is_none(), "a failed commit yields no trials");
             for trial in trials {
                 let findings = trial.run(&rules, &Tallies);
                 prop_assert_eq!(findings.failure.is_some(), how > 0);
-                book.note(&trial, findings, 1);
+                log.record(&trial, findings, 1);
             }
         }
         for name in ["k0", "k1", "k2"] {
-            prop_assert_eq!(settled(&one, name), settled(&other, name));
+            prop_assert_eq!(versions_of(&one, name), versions_of(&other, name));
         }
-        let page = book.of(LWW).unwrap();
+        let report = log.of(LWW).unwrap();
         if how > 0 {
-            prop_assert_eq!((page.figures.differs, page.figures.failures), (0, page.figures.conflicts));
+            prop_assert_eq!((report.stats.differs, report.stats.failures), (0, report.stats.conflicts));
         }
     }
 }
@@ -64,15 +64,15 @@ proptest! {
 fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let disk = Disk::default();
     let jobs = [put("a", 1, 10), put("b", 1, 10), put("a", 2, 11), put("lonely", 1, 10)];
-    let findings = run(&gathered(&disk, Rules::Work, &shadows(), &jobs), Rules::Work);
+    let findings = run(&collect_trials(&disk, FakeResolver::Work, &shadows(), &jobs), FakeResolver::Work);
     assert_eq!((findings.conflicts, findings.differs, &findings.failure), (1, 1, &None));
     let sample = &findings.samples[0];
     assert_eq!((&sample.key, sample.versions_all), (&key("a"), 2));
-    let told: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
-    assert_eq!(told, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
+    let sampled: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
+    assert_eq!(sampled, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
     // The sample also includes versions that were stored before the commit.
-    let findings = run(&gathered(&disk, Rules::Work, &shadows(), &[put("b", 3, 12)]), Rules::Work);
+    let findings = run(&collect_trials(&disk, FakeResolver::Work, &shadows(), &[put("b", 3, 12)]), FakeResolver::Work);
     assert_eq!(findings.samples[0].versions.len(), 2);
 }
 
@@ -82,15 +82,15 @@ fn only_resolved_and_committed_conflicts_reach_a_running_shadow() {
     let with = |change: fn(&mut Shadow)| {
         let mut all = shadows();
         all.values_mut().for_each(change);
-        gathered(&Disk::default(), Rules::Work, &all, &conflict)
+        collect_trials(&Disk::default(), FakeResolver::Work, &all, &conflict)
     };
     assert_eq!(with(|_| {}).len(), 1);
     assert_eq!(with(|shadow| shadow.runs = false), []);
-    assert_eq!(with(|shadow| shadow.active = FIRST_CODE), [], "another resolver decided the conflict");
-    for rules in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
-        assert_eq!(gathered(&Disk::default(), rules, &shadows(), &conflict), [], "{rules:?} resolves nothing");
+    assert_eq!(with(|shadow| shadow.active = FIRST_PLUGIN), [], "another resolver decided the conflict");
+    for rules in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing] {
+        assert_eq!(collect_trials(&Disk::default(), rules, &shadows(), &conflict), [], "{rules:?} resolves nothing");
     }
     let disk = Disk::default();
     disk.fail(Some(StoreError::Full("injected failure".into())));
-    assert_eq!(gathered(&disk, Rules::Work, &shadows(), &conflict), [], "nothing was committed");
+    assert_eq!(collect_trials(&disk, FakeResolver::Work, &shadows(), &conflict), [], "nothing was committed");
 }

@@ -4,8 +4,8 @@ use super::super::*;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::port::{StoreError, TypeError};
-use crate::protocol::job::{Apply, Deed};
-use crate::testing::{Disk, Rules, TALLIES, formed, job, key, version};
+use crate::protocol::job::{Apply, ApplyAction};
+use crate::testing::{Disk, FakeResolver, TALLIES, formed, job, key, version};
 
 fn tally() -> Key {
     Key { keyspace: TALLIES, ..key("tally") }
@@ -13,24 +13,24 @@ fn tally() -> Key {
 
 /// An operation that node 1 coordinates. `seen` is the record that its quorum read returned.
 fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
-    let deed = Deed::Operate(Bytes::from_static(text.as_bytes()));
-    let apply = Some(Apply { seen: seen.versions().to_vec(), deed, connection: 0 });
+    let action = ApplyAction::Operate(Bytes::from_static(text.as_bytes()));
+    let apply = Some(Apply { seen: seen.versions().to_vec(), action, connection: 0 });
     let policy = formed(1, (1, 1, 1)).keyspaces[&TALLIES].policy();
-    let past = seen.context();
-    WriteJob { mint: Some(at), past, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
+    let superseded = seen.context();
+    WriteJob { allocate_dot: Some(at), superseded, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
 }
 
 /// The write that replicates the result of an operation to another owner.
-fn passed_on(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
-    let WriteOutcome::Applied { counter, state, past, .. } = outcome else { panic!("{outcome:?}") };
+fn replicated(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
+    let WriteOutcome::Applied { counter, state, superseded, .. } = outcome else { panic!("{outcome:?}") };
     let text = std::str::from_utf8(state).unwrap();
     let version = Version { dot: Dot { counter: *counter, ..job.version.dot }, ..version(1, 0, Hlc(1), Some(text)) };
     let version = Version { written: job.version.written, ..version };
-    WriteJob { version, past: past.clone(), mint: None, apply: None, ..job.clone() }
+    WriteJob { version, superseded: superseded.clone(), allocate_dot: None, apply: None, ..job.clone() }
 }
 
-fn absorbed(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
-    absorb(disk.ports(&Rules::Work), jobs).0
+fn commit_group(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
+    merge_writes(disk.ports(&FakeResolver::Work), jobs).0
 }
 
 fn lines(disk: &Disk) -> Vec<String> {
@@ -44,14 +44,14 @@ fn lines(disk: &Disk) -> Vec<String> {
 fn each_operation_starts_from_the_one_before_it_also_within_one_commit() {
     let disk = Disk::default();
     let nothing = Record::default();
-    let outcomes = absorbed(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
+    let outcomes = commit_group(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
     assert!(matches!(
         outcomes[..],
         [WriteOutcome::Applied { counter: 10, .. }, WriteOutcome::Applied { counter: 11, .. }]
     ));
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
     disk.restart();
-    absorbed(&disk, &[operate(12, "c", &nothing)]);
+    commit_group(&disk, &[operate(12, "c", &nothing)]);
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b\n1/1/12 c"], "read from the disk");
 }
 
@@ -59,22 +59,27 @@ fn each_operation_starts_from_the_one_before_it_also_within_one_commit() {
 fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let (here, there) = (Disk::default(), Disk::default());
     let first = operate(10, "a", &Record::default());
-    let outcome = absorbed(&here, std::slice::from_ref(&first)).remove(0);
-    let copy = passed_on(&first, &outcome);
-    assert_eq!(absorbed(&there, &[copy]), [WriteOutcome::Held]);
+    let outcome = commit_group(&here, std::slice::from_ref(&first)).remove(0);
+    let copy = replicated(&first, &outcome);
+    assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     // Another coordinator writes a concurrent state.
     let state = Some("2/2/7 x");
-    let theirs = WriteJob { past: there.record(&tally()).context(), ..operate(12, "", &Record::default()) };
-    let theirs =
-        WriteJob { mint: None, apply: None, past: Context::default(), version: version(2, 7, Hlc(9), state), ..theirs };
-    assert_eq!(absorbed(&there, std::slice::from_ref(&theirs)), [WriteOutcome::Held]);
+    let theirs = WriteJob { superseded: there.record(&tally()).context(), ..operate(12, "", &Record::default()) };
+    let theirs = WriteJob {
+        allocate_dot: None,
+        apply: None,
+        superseded: Context::default(),
+        version: version(2, 7, Hlc(9), state),
+        ..theirs
+    };
+    assert_eq!(commit_group(&there, std::slice::from_ref(&theirs)), [WriteOutcome::Stored]);
     assert_eq!(lines(&there).len(), 2, "siblings are kept, and no plugin ran");
     let next = operate(20, "b", &there.record(&tally()));
-    let outcome = absorbed(&here, std::slice::from_ref(&next)).remove(0);
+    let outcome = commit_group(&here, std::slice::from_ref(&next)).remove(0);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
     // The new state supersedes both siblings. A late copy of a sibling does not bring it back.
-    let copy = passed_on(&next, &outcome);
-    assert_eq!(absorbed(&there, &[copy, theirs]), [WriteOutcome::Held, WriteOutcome::Held]);
+    let copy = replicated(&next, &outcome);
+    assert_eq!(commit_group(&there, &[copy, theirs]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!((lines(&there), there.record(&tally()).digest()), (lines(&here), here.record(&tally()).digest()));
 }
 
@@ -82,10 +87,10 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
 fn a_type_that_refuses_or_fails_changes_nothing() {
     let disk = Disk::default();
     let nothing = Record::default();
-    absorbed(&disk, &[operate(10, "a", &nothing)]);
+    commit_group(&disk, &[operate(10, "a", &nothing)]);
     let before = disk.record(&tally());
     for (text, refused) in [("refuse", true), ("trap", false)] {
-        let outcomes = absorbed(&disk, &[operate(20, text, &nothing)]);
+        let outcomes = commit_group(&disk, &[operate(20, text, &nothing)]);
         let is_refusal = matches!(&outcomes[..], [WriteOutcome::NotApplied(TypeError::Refused(_))]);
         let is_failure = matches!(&outcomes[..], [WriteOutcome::NotApplied(TypeError::Failed(_))]);
         assert_eq!((is_refusal, is_failure), (refused, !refused), "{outcomes:?}");
@@ -93,13 +98,13 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
     }
     // An invalid state is kept as a sibling, so that an operator can inspect it.
     let strange = WriteJob {
-        mint: None,
+        allocate_dot: None,
         apply: None,
         version: version(2, 1, Hlc(5), Some("no state")),
         ..operate(5, "", &nothing)
     };
-    assert_eq!(absorbed(&disk, &[strange]), [WriteOutcome::Held]);
-    let outcomes = absorbed(&disk, &[operate(30, "b", &nothing)]);
+    assert_eq!(commit_group(&disk, &[strange]), [WriteOutcome::Stored]);
+    let outcomes = commit_group(&disk, &[operate(30, "b", &nothing)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::NotApplied(TypeError::Failed(_))]), "{outcomes:?}");
     assert_eq!(lines(&disk).len(), 2);
 }
@@ -108,17 +113,17 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
 fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     let disk = Disk::default();
     let nothing = Record::default();
-    absorbed(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
+    commit_group(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
     let again = |at, counter| {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
-        let apply = Some(Apply { seen: Vec::new(), deed: Deed::Again(dot), connection: 0 });
+        let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Rewrite(dot), connection: 0 });
         WriteJob { apply, ..operate(at, "", &nothing) }
     };
-    let outcomes = absorbed(&disk, &[again(20, 10)]);
+    let outcomes = commit_group(&disk, &[again(20, 10)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { counter: 12, reply: None, .. }]), "{outcomes:?}");
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
     // The record does not contain this dot, so the owner must not acknowledge the operation.
-    assert_eq!(absorbed(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
+    assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 
 fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
@@ -126,11 +131,11 @@ fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
 }
 
 /// Sends a deduplication query, which asks whether the replica has stored an operation.
-fn recall(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
-    let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
-    let job = WriteJob { apply, mint: None, fresh: false, ..operate(1, "", &Record::default()) };
-    match absorbed(disk, &[with_receipt(job, id)]).remove(0) {
-        WriteOutcome::Recalled(known) => known,
+fn dedup(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
+    let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+    let job = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
+    match commit_group(disk, &[with_receipt(job, id)]).remove(0) {
+        WriteOutcome::DedupAnswer(known) => known,
         other => panic!("{other:?}"),
     }
 }
@@ -139,20 +144,20 @@ fn recall(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
 fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     let (here, there) = (Disk::default(), Disk::default());
     let nothing = Record::default();
-    assert_eq!(recall(&here, 7), None);
+    assert_eq!(dedup(&here, 7), None);
     let first = with_receipt(operate(10, "a", &nothing), 7);
-    let outcomes = absorbed(&here, &[first.clone(), with_receipt(operate(11, "a", &nothing), 7)]);
-    assert!(outcomes.iter().all(WriteOutcome::is_held), "{outcomes:?}");
+    let outcomes = commit_group(&here, &[first.clone(), with_receipt(operate(11, "a", &nothing), 7)]);
+    assert!(outcomes.iter().all(WriteOutcome::is_stored), "{outcomes:?}");
     assert_eq!(lines(&here), ["1/1/10 a"], "also within one commit");
     here.restart();
-    absorbed(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
+    commit_group(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/12 b"]);
     // Another replica stores the version that the first attempt produced.
-    let copy = passed_on(&first, &outcomes[0]);
-    assert_eq!(absorbed(&there, &[copy]), [WriteOutcome::Held]);
-    let (dot, record) = recall(&there, 7).expect("the receipt was replicated with the version");
+    let copy = replicated(&first, &outcomes[0]);
+    assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
+    let (dot, record) = dedup(&there, 7).expect("the receipt was replicated with the version");
     assert!(record.context().covers(dot));
-    absorbed(&there, &[with_receipt(operate(20, "a", &nothing), 7)]);
+    commit_group(&there, &[with_receipt(operate(20, "a", &nothing), 7)]);
     assert_eq!(lines(&there), ["1/1/10 a"]);
 }
 
@@ -160,11 +165,11 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
 fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));
-    let apply = Some(Apply { seen: Vec::new(), deed: Deed::Recall, connection: 0 });
-    let asks = WriteJob { apply, mint: None, fresh: false, ..operate(1, "", &Record::default()) };
+    let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+    let asks = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
     let first = with_receipt(operate(10, "a", &Record::default()), 7);
-    let outcomes = absorbed(&disk, &[first, with_receipt(asks, 7)]);
+    let outcomes = commit_group(&disk, &[first, with_receipt(asks, 7)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Store), WriteOutcome::Refused(Refused::Store)]);
     disk.fail(None);
-    assert_eq!(recall(&disk, 7), None);
+    assert_eq!(dedup(&disk, 7), None);
 }

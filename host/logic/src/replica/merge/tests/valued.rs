@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::cluster::Shadow;
-use crate::replica::Outlines;
+use crate::replica::MetaCache;
 use crate::replica::shadow::Findings;
-use crate::testing::{Tallies, UNION_CODE, WORDS, WORDS_CODE};
+use crate::testing::{Tallies, UNION_PLUGIN, WORDS, WORDS_PLUGIN};
 
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
-    let policy = Policy { resolver: WORDS_CODE, causal: false, role: Role::Settler };
+    let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger };
     let mut job = job(&key("k"), version(node, written, Hlc(written), words));
     job.key.keyspace = WORDS;
     WriteJob { policy, ..job }
@@ -33,26 +33,26 @@ proptest! {
     ) {
         let mut jobs: Vec<WriteJob> = Vec::new();
         for (i, (node, written, text)) in writes.iter().enumerate() {
-            let mut job = old(words(*node, *written, Some(text)));
+            let mut job = as_repair(words(*node, *written, Some(text)));
             job.version.dot.counter = i as u64 + 1;
             job.version.epoch = Epoch(epochs[i]);
             jobs.push(job);
         }
-        jobs.extend(deleted.map(|written| old(words(9, written, None))));
+        jobs.extend(deleted.map(|written| as_repair(words(9, written, None))));
         let owners = [Disk::default(), Disk::default(), Disk::default()];
-        absorbed(&owners[0], Rules::Work, &jobs);
+        commit_group(&owners[0], FakeResolver::Work, &jobs);
         for (at, count) in shuffle {
             let from = at.index(jobs.len());
-            absorbed(&owners[1], Rules::Work, &jobs[from..jobs.len().min(from + count)]);
+            commit_group(&owners[1], FakeResolver::Work, &jobs[from..jobs.len().min(from + count)]);
         }
-        let hears = |to: usize, from: usize| {
+        let replicate = |to: usize, from: usize| {
             for version in held(&owners[from]) {
-                absorbed(&owners[to], Rules::Work, &[WriteJob { version, ..jobs[0].clone() }]);
+                commit_group(&owners[to], FakeResolver::Work, &[WriteJob { version, ..jobs[0].clone() }]);
             }
         };
-        jobs.iter().rev().step_by(2).for_each(|job| drop(absorbed(&owners[2], Rules::Work, std::slice::from_ref(job))));
+        jobs.iter().rev().step_by(2).for_each(|job| drop(commit_group(&owners[2], FakeResolver::Work, std::slice::from_ref(job))));
         for (to, from) in [(1, 0), (2, 1), (0, 2), (1, 0), (2, 0)] {
-            hears(to, from);
+            replicate(to, from);
         }
         let first = held(&owners[0]);
         prop_assert_eq!(first.len(), 1);
@@ -62,7 +62,7 @@ proptest! {
         prop_assert_eq!(shown(&owners[0]), [if deleted.is_some() { String::new() } else { all }]);
         // A version that was already merged causes no write when it arrives again.
         for job in jobs {
-            prop_assert_eq!(absorbed(&owners[0], Rules::Work, &[job]).1.written, 0);
+            prop_assert_eq!(commit_group(&owners[0], FakeResolver::Work, &[job]).1.written, 0);
         }
     }
 }
@@ -71,37 +71,37 @@ proptest! {
 fn a_merge_gets_the_latest_timestamp_and_a_superset_keeps_its_dot() {
     let disk = Disk::default();
     let last = words(3, 7, Some("a b c"));
-    absorbed(&disk, Rules::Work, &[words(1, 5, Some("a")), words(2, 6, Some("b"))]);
+    commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a")), words(2, 6, Some("b"))]);
     let [merged] = &held(&disk)[..] else { panic!("{:?}", held(&disk)) };
     assert_eq!((merged.written, merged.dot.node.0, shown(&disk)), (Hlc(6), 0, vec!["a b".to_owned()]));
     assert!(merged.is_intact());
-    assert_eq!(absorbed(&disk, Rules::Work, std::slice::from_ref(&last)).0, [WriteOutcome::Held]);
+    assert_eq!(commit_group(&disk, FakeResolver::Work, std::slice::from_ref(&last)).0, [WriteOutcome::Stored]);
     assert_eq!(held(&disk), [last.version]);
 }
 
 #[test]
 fn a_delete_that_the_resolver_keeps_wins_and_stays() {
     let disk = Disk::default();
-    absorbed(&disk, Rules::Work, &[words(1, 5, Some("a")), words(2, 6, None), words(1, 8, Some("b"))]);
+    commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a")), words(2, 6, None), words(1, 8, Some("b"))]);
     assert_eq!(held(&disk), [words(2, 6, None).version]);
-    assert_eq!(absorbed(&disk, Rules::Work, &[words(3, 9, Some("c"))]).1.written, 0);
+    assert_eq!(commit_group(&disk, FakeResolver::Work, &[words(3, 9, Some("c"))]).1.written, 0);
 }
 
 #[test]
 fn all_siblings_are_kept_until_the_value_resolver_works_again() {
-    for broken in [Rules::Fail, Rules::Nonsense, Rules::Short, Rules::Lack] {
+    for broken in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing] {
         let disk = Disk::default();
-        absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
-        let (outcomes, figures) = absorbed(&disk, broken, &[words(2, 6, Some("b"))]);
-        assert_eq!((outcomes, figures.unsettled), (vec![WriteOutcome::Held], 1), "{broken:?}");
+        commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a"))]);
+        let (outcomes, stats) = commit_group(&disk, broken, &[words(2, 6, Some("b"))]);
+        assert_eq!((outcomes, stats.unresolved), (vec![WriteOutcome::Stored], 1), "{broken:?}");
         assert_eq!(shown(&disk), ["a", "b"]);
-        let nobody = |mut job: WriteJob| {
-            job.policy.resolver = ResolverHash::NOBODY;
+        let no_resolver = |mut job: WriteJob| {
+            job.policy.resolver = ResolverHash::NONE;
             job
         };
-        assert_eq!(absorbed(&disk, Rules::Work, &[nobody(words(3, 7, Some("c")))]).1.unsettled, 1);
+        assert_eq!(commit_group(&disk, FakeResolver::Work, &[no_resolver(words(3, 7, Some("c")))]).1.unresolved, 1);
         assert_eq!(shown(&disk), ["a", "b", "c"], "a quarantined resolver is not called");
-        assert_eq!(absorbed(&disk, Rules::Work, &[words(1, 8, Some("a"))]).1.unsettled, 0);
+        assert_eq!(commit_group(&disk, FakeResolver::Work, &[words(1, 8, Some("a"))]).1.unresolved, 0);
         assert_eq!(shown(&disk), ["a b c"]);
     }
 }
@@ -109,23 +109,23 @@ fn all_siblings_are_kept_until_the_value_resolver_works_again() {
 #[test]
 fn a_write_is_refused_if_the_value_to_merge_with_is_damaged() {
     let disk = Disk::default();
-    absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
+    commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a"))]);
     // Keep the cached metadata, so that the damage shows only when the value is read.
-    let outline = Outlines::get(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
+    let meta = MetaCache::get(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
     disk.damage(&words(1, 5, None).key);
-    Outlines::put(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS), outline);
-    let (outcomes, _) = absorbed(&disk, Rules::Work, &[words(2, 6, Some("b"))]);
+    MetaCache::put(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS), meta);
+    let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[words(2, 6, Some("b"))]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 
 #[test]
 fn a_shadow_resolver_receives_conflicts_with_their_values() {
     let disk = Disk::default();
-    let shadows = [(WORDS, Shadow { active: WORDS_CODE, candidate: UNION_CODE, runs: true })].into();
+    let shadows = [(WORDS, Shadow { active: WORDS_PLUGIN, candidate: UNION_PLUGIN, runs: true })].into();
     let jobs = [words(1, 5, Some("a")), words(2, 6, Some("b"))];
-    let (.., trials) = absorb_shadowed(disk.ports(&Rules::Work), &jobs, &shadows);
+    let (.., trials) = merge_writes_shadowed(disk.ports(&FakeResolver::Work), &jobs, &shadows);
     let [trial] = &trials[..] else { panic!("{trials:?}") };
-    let Findings { conflicts, differs, samples, .. } = trial.run(&Rules::Work, &Tallies);
+    let Findings { conflicts, differs, samples, .. } = trial.run(&FakeResolver::Work, &Tallies);
     assert_eq!((conflicts, differs), (1, 1));
     let made = |value: &Option<crate::replica::shadow::SampleValue>| value.as_ref().map(|value| value.head.clone());
     assert_eq!((made(&samples[0].active), made(&samples[0].candidate)), (Some("a b".into()), Some("ab".into())));
@@ -134,10 +134,10 @@ fn a_shadow_resolver_receives_conflicts_with_their_values() {
 #[test]
 fn without_resolver_capacity_a_write_is_refused_and_changes_nothing() {
     let disk = Disk::default();
-    absorbed(&disk, Rules::Work, &[words(1, 5, Some("a"))]);
+    commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a"))]);
     let write = [words(2, 6, Some("b"))];
-    assert_eq!(absorbed(&disk, Rules::NoRoom, &write).0, [WriteOutcome::Refused(Refused::Busy)]);
+    assert_eq!(commit_group(&disk, FakeResolver::NoSpace, &write).0, [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(shown(&disk), ["a"]);
-    assert_eq!(absorbed(&disk, Rules::Work, &write).0, [WriteOutcome::Held]);
+    assert_eq!(commit_group(&disk, FakeResolver::Work, &write).0, [WriteOutcome::Stored]);
     assert_eq!(shown(&disk), ["a b"]);
 }

@@ -22,7 +22,7 @@ impl AdminService {
         let (sign, request) = signed(request);
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
-            let state = self.agreed();
+            let state = self.committed_state();
             let (id, in_force, keyspace) = self.altered(&state, request.keyspace.clone())?;
             self.try_data_type(&state, id, &keyspace).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
@@ -38,7 +38,7 @@ impl AdminService {
                 }
                 done => {
                     done?;
-                    return Ok(shown(&self.agreed(), id, in_force, keyspace));
+                    return Ok(altered_response(&self.committed_state(), id, in_force, keyspace));
                 }
             }
         }
@@ -47,14 +47,14 @@ impl AdminService {
     /// Tests a new version of a data type on stored values. Clients could not use values that the new version can't
     /// read.
     async fn try_data_type(&self, state: &State, id: KeyspaceId, keyspace: &Keyspace) -> Result<(), Fault> {
-        let code = keyspace.resolver_hash;
-        let is_new = |current: &Keyspace| current.is_of_same_type(keyspace) && current.resolver_hash != code;
+        let plugin = keyspace.resolver_hash;
+        let is_new = |current: &Keyspace| current.is_of_same_type(keyspace) && current.resolver_hash != plugin;
         if !keyspace.typed() || !state.keyspaces.get(&id).is_some_and(is_new) {
             return Ok(());
         }
         let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::protocol::error::OpError::NotAdmitted)?;
         let (plugins, store) = (Arc::clone(&self.handle.plugins), Arc::clone(&opened.store));
-        let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, code));
+        let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, plugin));
         let tried = tried.await.map_err(|_| Fault::wrong_answer())?;
         tried.map(drop).map_err(|Unreadable { key, reason }| {
             let key = String::from_utf8_lossy(&key.partition_key);
@@ -70,14 +70,14 @@ impl AdminService {
     }
 
     pub(super) async fn plan_copies(&self, request: AlterKeyspaceRequest) -> Result<KeyspaceResponse, Fault> {
-        let state = self.agreed();
+        let state = self.committed_state();
         let (id, in_force, keyspace) = self.altered(&state, request.keyspace)?;
         let (planned, wanted) = (Arc::clone(&state), keyspace.clone());
-        let plan = self.solved(move || planned.plan_keyspace(&wanted)).await?;
+        let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
         let widens = keyspace.n > state.ring_width();
         let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
-        let plan = self.shown(&state, &plan, widens.then(note).into_iter().collect());
-        Ok(KeyspaceResponse { plan: Some(plan), ..shown(&state, id, in_force, keyspace) })
+        let plan = self.plan_response(&state, &plan, widens.then(note).into_iter().collect());
+        Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
     }
 
     /// Returns the keyspace's id, the N, R and W that apply as soon as the entry commits, and the requested definition.
@@ -92,12 +92,12 @@ impl AdminService {
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
         let keyspace = changed_keyspace(&self.handle, (current, wanted), changes)?;
-        let at_once = state.has_at_once(id, keyspace.copies());
+        let at_once = state.applies_at_once(id, keyspace.copies());
         Ok((id, if at_once { keyspace.copies() } else { current.copies() }, keyspace))
     }
 }
 
-fn shown(state: &State, id: KeyspaceId, in_force: Copies, keyspace: Keyspace) -> KeyspaceResponse {
+fn altered_response(state: &State, id: KeyspaceId, in_force: Copies, keyspace: Keyspace) -> KeyspaceResponse {
     let (Copies { n, r, w }, wanted) = (in_force, keyspace.copies());
     keyspace_response(id, (&Keyspace { n, r, w, ..keyspace }, wanted), state.epoch.0)
 }

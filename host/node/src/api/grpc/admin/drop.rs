@@ -16,11 +16,11 @@ const DROP_WAIT: Duration = Duration::from_secs(5);
 impl AdminService {
     pub(super) async fn drop_one(&self, request: Request<DropKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, DropKeyspaceRequest { keyspace: name, planned_in }) = signed(request);
-        let state = self.agreed();
+        let state = self.committed_state();
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
         self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
-        let dropped = keyspace_response(id, (keyspace, keyspace.copies()), self.agreed().epoch.0);
+        let dropped = keyspace_response(id, (keyspace, keyspace.copies()), self.committed_state().epoch.0);
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 
@@ -40,6 +40,6 @@ impl AdminService {
         let mut states = self.handle.epoch_log.watch();
         let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };
         drop(tokio::time::timeout(DROP_WAIT, free).await);
-        self.agreed().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
+        self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
     }
 }

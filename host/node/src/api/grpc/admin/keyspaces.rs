@@ -25,7 +25,7 @@ pub(super) fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDe
 pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
     let state = handle.state.load_full();
     let width = ring(&state)?.width();
-    let n = small("n", wanted.n)?.unwrap_or(N_DEFAULT.min(width));
+    let n = owner_count("n", wanted.n)?.unwrap_or(N_DEFAULT.min(width));
     if n == 0 || n > width {
         let wider = if n == 0 { "" } else { "; create it with fewer copies, then raise n with `mks keyspace alter`" };
         return Err(Fault::invalid(format!("n = {n} copies; the ring of this cluster allows 1 to {width}{wider}")));
@@ -33,16 +33,16 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     let majority = n / 2 + 1;
     check_typed(&wanted)?;
     let (resolver, resolver_hash, role) = match &wanted.data_type {
-        Some(name) => code(handle, name, true)?,
-        None => code(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
+        Some(name) => find_plugin(handle, name, true)?,
+        None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
     };
     let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
     check_causal(&resolver, role, causal)?;
     check_lifetime(Keyspace {
         name: wanted.name,
         n,
-        r: small("r", wanted.r)?.unwrap_or(majority),
-        w: small("w", wanted.w)?.unwrap_or(majority),
+        r: owner_count("r", wanted.r)?.unwrap_or(majority),
+        w: owner_count("w", wanted.w)?.unwrap_or(majority),
         durability: durability(wanted.durability)?.unwrap_or(Durability::Sync),
         ttl_ms: wanted.ttl_ms.unwrap_or(0),
         resolver,
@@ -60,12 +60,12 @@ pub(super) fn changed_keyspace(
     (current, has): (&Keyspace, Copies),
     changes: KeyspaceDefinition,
 ) -> Result<Keyspace, Fault> {
-    let n = small("n", changes.n)?.unwrap_or(has.n);
-    let kept = if n == has.n { has } else { Copies::usual(n) };
+    let n = owner_count("n", changes.n)?.unwrap_or(has.n);
+    let kept = if n == has.n { has } else { Copies::majority(n) };
     check_typed(&changes)?;
     let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
-        (Some(name), _) => code(handle, name, true)?,
-        (None, Some(name)) => code(handle, name, false)?,
+        (Some(name), _) => find_plugin(handle, name, true)?,
+        (None, Some(name)) => find_plugin(handle, name, false)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
     let causal = changes.causal.unwrap_or(current.causal);
@@ -73,8 +73,8 @@ pub(super) fn changed_keyspace(
     check_lifetime(Keyspace {
         name: changes.name,
         n,
-        r: small("r", changes.r)?.unwrap_or(kept.r),
-        w: small("w", changes.w)?.unwrap_or(kept.w),
+        r: owner_count("r", changes.r)?.unwrap_or(kept.r),
+        w: owner_count("w", changes.w)?.unwrap_or(kept.w),
         durability: durability(changes.durability)?.unwrap_or(current.durability),
         ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
         resolver,
@@ -86,11 +86,11 @@ pub(super) fn changed_keyspace(
 }
 
 /// Finds a built-in or installed plugin by name: a data type if `typed` is set, otherwise a resolver.
-fn code(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
+fn find_plugin(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
     let fits = |role: Role| (role == Role::DataType) == typed;
     let builtin = || handle.builtin.iter().filter(|(.., role)| fits(*role));
-    if let Some(code) = builtin().find(|(known, ..)| known == name) {
-        return Ok(code.clone());
+    if let Some(found) = builtin().find(|(known, ..)| known == name) {
+        return Ok(found.clone());
     }
     // Read the epoch log directly: the event loop's state may not have a plugin that was just armed.
     let state = handle.epoch_log.watch().borrow().clone();
@@ -106,7 +106,7 @@ fn code(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHas
 
 /// Whether owners keep all concurrent versions, for readers to resolve.
 fn keeps_siblings(resolver: &str, role: Role) -> bool {
-    !role.settles() || resolver == KEEP_SIBLINGS
+    !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
 /// Rejects a combination of resolver and `causal` that would silently lose writes or accumulate siblings.
@@ -147,7 +147,7 @@ fn check_typed(definition: &KeyspaceDefinition) -> Result<(), Fault> {
     }
 }
 
-fn small(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
+fn owner_count(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
     let Some(number) = number else { return Ok(None) };
     let small = u8::try_from(number)
         .map_err(|_| Fault::invalid(format!("{what} is {number}, but it is a number of owners, 255 at most")));

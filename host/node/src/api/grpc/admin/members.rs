@@ -5,7 +5,7 @@ use super::{AdminService, ring};
 use crate::cluster::epoch_log::ProposeError;
 use crate::format::fault::{Fault, Reason};
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{Entry, Load, Plan, Refusal, Standing, State, Wish};
+use mks_logic::cluster::{ChangeRequest, Entry, Load, MemberState, Plan, Refusal, State};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_proto::v1::{
     self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, PlaceNode,
@@ -16,34 +16,34 @@ use tokio::sync::Semaphore;
 use tonic::Request;
 
 /// The most membership changes in one request.
-const WISHES_MAX: usize = 64;
+const CHANGES_MAX: usize = 64;
 /// Limits concurrent planning. Each plan computes a ring, which takes seconds for the largest clusters.
 static PLANS: Semaphore = Semaphore::const_new(2);
 
 impl AdminService {
     /// The latest state of the epoch log, which can be newer than the event loop's.
-    pub(super) fn agreed(&self) -> Arc<State> {
+    pub(super) fn committed_state(&self) -> Arc<State> {
         Arc::clone(&self.handle.epoch_log.watch().borrow())
     }
 
     pub(super) async fn plan(&self, request: PlanChangeRequest) -> Result<ChangePlan, Fault> {
-        let state = self.agreed();
-        let wishes = self.wishes(&state, request.wishes, request.force)?;
-        self.planned(&state, &wishes).await
+        let state = self.committed_state();
+        let changes = self.change_requests(&state, request.wishes, request.force)?;
+        self.planned(&state, &changes).await
     }
 
-    async fn planned(&self, state: &Arc<State>, wishes: &[Wish]) -> Result<ChangePlan, Fault> {
-        let (planned, asked) = (Arc::clone(state), wishes.to_vec());
-        let plan = self.solved(move || planned.plan(&asked)).await?;
-        Ok(self.shown(state, &plan, self.notes(state, wishes)))
+    async fn planned(&self, state: &Arc<State>, changes: &[ChangeRequest]) -> Result<ChangePlan, Fault> {
+        let (planned, asked) = (Arc::clone(state), changes.to_vec());
+        let plan = self.compute_plan(move || planned.plan(&asked)).await?;
+        Ok(self.plan_response(state, &plan, self.notes(state, changes)))
     }
 
     /// Computes a plan on a blocking thread, so that it does not stall the tasks that serve requests.
-    pub(super) async fn solved(
+    pub(super) async fn compute_plan(
         &self,
         plan: impl FnOnce() -> Result<Plan, Refusal> + Send + 'static,
     ) -> Result<Plan, Fault> {
-        let _turn = PLANS.acquire().await;
+        let _permit = PLANS.acquire().await;
         let plan = tokio::task::spawn_blocking(plan).await.map_err(|_| Fault::wrong_answer())?;
         plan.map_err(refused)
     }
@@ -52,27 +52,27 @@ impl AdminService {
     /// impossible.
     pub(super) async fn change(&self, request: Request<ChangeMembersRequest>) -> Result<ChangePlan, Fault> {
         let (sign, request) = signed(request);
-        let state = self.agreed();
-        let wishes = self.wishes(&state, request.wishes, request.force)?;
-        let mut plan = self.planned(&state, &wishes).await?;
+        let state = self.committed_state();
+        let changes = self.change_requests(&state, request.wishes, request.force)?;
+        let mut plan = self.planned(&state, &changes).await?;
         let mut seen = request.planned_in.map(Epoch);
-        for (granted, wish) in wishes.iter().enumerate() {
+        for (granted, change) in changes.iter().enumerate() {
             // Only the first entry is checked against the planned epoch, because that entry may itself advance the
             // epoch.
-            let entry = Entry::Change { wish: wish.clone(), seen: seen.take() };
+            let entry = Entry::Change { request: change.clone(), seen: seen.take() };
             if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
                 let fault = match error {
                     ProposeError::Refused(refusal) => refused(refusal),
                     other => other.into(),
                 };
-                return Err(partly(granted, wishes.len(), fault));
+                return Err(partly(granted, changes.len(), fault));
             }
         }
-        plan.asked = Some(self.agreed().asked);
+        plan.asked = Some(self.committed_state().requested_changes);
         Ok(plan)
     }
 
-    pub(super) fn shown(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
+    pub(super) fn plan_response(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
         notes.extend(plan.loads.iter().filter(|load| !self.seems_alive(state, load.node)).filter_map(stalled));
         let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
         let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
@@ -97,38 +97,46 @@ impl AdminService {
     }
 
     /// Validates the changes of a request and converts them for the epoch log.
-    fn wishes(&self, state: &State, wishes: Vec<v1::Wish>, force: bool) -> Result<Vec<Wish>, Fault> {
+    fn change_requests(
+        &self,
+        state: &State,
+        change_requests: Vec<v1::Wish>,
+        force: bool,
+    ) -> Result<Vec<ChangeRequest>, Fault> {
         ring(state)?;
-        if wishes.is_empty() || wishes.len() > WISHES_MAX {
-            return Err(Fault::invalid(format!("{} changes in one request; send 1 to {WISHES_MAX}", wishes.len())));
+        if change_requests.is_empty() || change_requests.len() > CHANGES_MAX {
+            return Err(Fault::invalid(format!(
+                "{} changes in one request; send 1 to {CHANGES_MAX}",
+                change_requests.len()
+            )));
         }
-        wishes.into_iter().map(|wish| self.wish(state, wish, force)).collect()
+        change_requests.into_iter().map(|change| self.change_request(state, change, force)).collect()
     }
 
-    fn wish(&self, state: &State, wish: v1::Wish, force: bool) -> Result<Wish, Fault> {
+    fn change_request(&self, state: &State, change_request: v1::Wish, force: bool) -> Result<ChangeRequest, Fault> {
         use v1::wish::Wish as Asked;
-        let asked = wish.wish;
+        let asked = change_request.wish;
         let asked = asked.ok_or_else(|| {
             Fault::invalid("this node does not know the requested change; it may run an older release")
         })?;
         Ok(match asked {
-            Asked::Accept(AcceptNode { node }) => Wish::Accept { node: NodeId(node) },
+            Asked::Accept(AcceptNode { node }) => ChangeRequest::Accept { node: NodeId(node) },
             Asked::Leave(LeaveNode { node, dead }) => {
                 let node = NodeId(node);
                 if dead && !force && self.seems_alive(state, node) {
                     return Err(alive(node));
                 }
-                Wish::Leave { node, dead }
+                ChangeRequest::Leave { node, dead }
             }
             Asked::Replace(ReplaceNode { gone, by }) => {
                 let (gone, by) = (NodeId(gone), NodeId(by));
                 if !force && self.seems_alive(state, gone) {
                     return Err(alive(gone));
                 }
-                Wish::Replace { gone, by, dead: true }
+                ChangeRequest::Replace { gone, by, dead: true }
             }
-            Asked::Weight(WeighNode { node, weight }) => Wish::Weight { node: NodeId(node), weight },
-            Asked::Zone(PlaceNode { node, zone }) => Wish::Zone { node: NodeId(node), zone },
+            Asked::Weight(WeighNode { node, weight }) => ChangeRequest::Weight { node: NodeId(node), weight },
+            Asked::Zone(PlaceNode { node, zone }) => ChangeRequest::Zone { node: NodeId(node), zone },
         })
     }
 
@@ -140,21 +148,21 @@ impl AdminService {
     }
 
     /// Notes for the operator about the requested changes.
-    fn notes(&self, state: &State, wishes: &[Wish]) -> Vec<String> {
-        let away = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
-        let note = |wish: &Wish| match wish {
-            Wish::Leave { node, dead: false } if away(node) => Some(format!(
+    fn notes(&self, state: &State, changes: &[ChangeRequest]) -> Vec<String> {
+        let is_down = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
+        let note = |change: &ChangeRequest| match change {
+            ChangeRequest::Leave { node, dead: false } if is_down(node) => Some(format!(
                 "{node} does not answer gossip. Its partitions move, but it only leaves when it is back and has \
                  handed over the data that only it holds. If it is lost for good: mks node leave {} --dead",
                 node.0
             )),
             _ => None,
         };
-        wishes.iter().filter_map(note).collect()
+        changes.iter().filter_map(note).collect()
     }
 
     pub(super) fn epochs(&self) -> EpochsResponse {
-        let state = self.agreed();
+        let state = self.committed_state();
         let event = |event: &mks_logic::cluster::Event| EpochEvent {
             epoch: event.epoch.0,
             at_ms: event.at_ms,
@@ -180,11 +188,11 @@ fn stalled(load: &Load) -> Option<String> {
 
 /// The error for a request that failed after some of its changes were accepted. The reason must not claim that nothing
 /// was done, because clients would then retry the whole request automatically.
-fn partly(granted: usize, wishes: usize, fault: Fault) -> Fault {
+fn partly(granted: usize, changes: usize, fault: Fault) -> Fault {
     if granted == 0 {
         return fault;
     }
-    let message = format!("{}; {granted} of {wishes} changes were already accepted", fault.message);
+    let message = format!("{}; {granted} of {changes} changes were already accepted", fault.message);
     let reason = if fault.reason == Reason::NoLeader { Reason::Unconfirmed } else { fault.reason };
     Fault { message, reason, ..fault }
 }
@@ -202,17 +210,17 @@ fn alive(node: NodeId) -> Fault {
 /// state.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
-        Refusal::Order(message) => Fault::new(Reason::Standing, message),
+        Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),
         other => other.into(),
     }
 }
 
-pub(super) fn standing(standing: Standing) -> v1::Standing {
-    match standing {
-        Standing::Joining => v1::Standing::Joining,
-        Standing::Up => v1::Standing::Up,
-        Standing::Leaving => v1::Standing::Leaving,
-        Standing::Dead => v1::Standing::Dead,
+pub(super) fn member_state(member_state: MemberState) -> v1::Standing {
+    match member_state {
+        MemberState::Joining => v1::Standing::Joining,
+        MemberState::Up => v1::Standing::Up,
+        MemberState::Leaving => v1::Standing::Leaving,
+        MemberState::Dead => v1::Standing::Dead,
     }
 }
 

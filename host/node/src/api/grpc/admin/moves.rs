@@ -3,24 +3,24 @@
 use super::AdminService;
 use crate::service::status;
 use crate::service::view::ChangeView;
-use mks_logic::cluster::{Change, Standing};
+use mks_logic::cluster::{Change, MemberState};
 use mks_logic::replica::moves::{Moving, Phase, Way};
 use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};
 
 impl AdminService {
     pub(super) fn moves(&self) -> MovesResponse {
         let (state, view) = (self.state(), self.handle.view.load());
-        let leaving = state.members.iter().filter(|(_, member)| member.standing == Standing::Leaving);
+        let leaving = state.members.iter().filter(|(_, member)| member.state == MemberState::Leaving);
         MovesResponse {
             node: self.handle.node.0,
             epoch: state.epoch.0,
-            asked: state.asked,
-            settled: state.settled,
+            asked: state.requested_changes,
+            settled: state.planned_changes,
             change: state.change.as_ref().map(|change| table_change(change, view.change)),
             moves: view.moves.iter().map(partition_move).collect(),
             leaving: leaving.map(|(node, _)| node.0).collect(),
             waits: status::waits(&self.handle, &state).into_iter().map(|wait| wait.text).collect(),
-            keyspaces: state.recopied().map(|(keyspace, _)| keyspace.name.clone()).collect(),
+            keyspaces: state.pending_copies().map(|(keyspace, _)| keyspace.name.clone()).collect(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::rights::Sign;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
-use crate::cluster::plugins::{Local, PluginError, Plugins, hex};
+use crate::cluster::plugins::{LocalStatus, PluginError, Plugins, hex};
 use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -36,13 +36,13 @@ impl AdminService {
     ) -> Result<ResolverHash, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
-        let turn = tokio::time::timeout(TURN_WAIT, plugins.turn()).await.ok().flatten();
+        let turn = tokio::time::timeout(TURN_WAIT, plugins.upload_permit()).await.ok().flatten();
         let turn = turn.ok_or_else(|| {
             Fault::new(Reason::Busy, "this node is busy with other uploads; nothing was kept, try again")
         })?;
         let bytes = collect(&mut pieces, plugins.bytes_max()).await?;
         let upload = plugins.receive(turn, bytes, u64::from(std::process::id())).await?;
-        let about = upload.about.clone();
+        let about = upload.info.clone();
         let entry = Entry::InstallPlugin {
             plugin: about.hash,
             node: self.handle.node,
@@ -76,7 +76,7 @@ impl AdminService {
         let reader = Arc::clone(plugins);
         // Computing the fingerprint reads all plugins, so it runs on a blocking thread.
         let fingerprint = tokio::task::spawn_blocking(move || reader.fingerprint()).await.unwrap_or_default();
-        let all = state.plugins.iter().map(|(hash, plugin)| shown(plugins, &state, *hash, plugin));
+        let all = state.plugins.iter().map(|(hash, plugin)| plugin_to_wire(plugins, &state, *hash, plugin));
         ListPluginsResponse { plugins: all.collect(), fingerprint, node: self.handle.node.0 }
     }
 
@@ -114,7 +114,7 @@ impl AdminService {
         };
         self.propose(sign(entry)?).await?;
         let state = self.latest();
-        let plugin = state.plugins.get(&hash).map(|plugin| shown(&self.handle.plugins, &state, hash, plugin));
+        let plugin = state.plugins.get(&hash).map(|plugin| plugin_to_wire(&self.handle.plugins, &state, hash, plugin));
         Ok(AlterPluginResponse { plugin, epoch: state.epoch.0 })
     }
 
@@ -160,8 +160,8 @@ pub(super) fn progress(
     handle: Handle,
     hash: ResolverHash,
 ) -> BoxStream<'static, Result<InstallPluginProgress, Status>> {
-    let next = move |going_on: Option<(Handle, u32)>| async move {
-        let (handle, turn) = going_on?;
+    let next = move |cursor: Option<(Handle, u32)>| async move {
+        let (handle, turn) = cursor?;
         let mut states = handle.epoch_log.watch();
         if turn > 0 {
             // Send an update on each state change, and periodically if nothing changes.
@@ -173,7 +173,7 @@ pub(super) fn progress(
             return Some((Err(removed.into()), None));
         };
         let ended = plugin.armed.is_some() || plugin.quarantine.is_some();
-        let plugin = Some(shown(&handle.plugins, &state, hash, plugin));
+        let plugin = Some(plugin_to_wire(&handle.plugins, &state, hash, plugin));
         Some((Ok(InstallPluginProgress { plugin }), (!ended).then_some((handle, turn + 1))))
     };
     stream::unfold(Some((handle, 0)), next).boxed()
@@ -203,13 +203,13 @@ pub(super) fn named(state: &State, name: &str) -> Result<(ResolverHash, Plugin),
     ))
 }
 
-fn shown(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
-    let (calls, conflicts, failures) = plugins.figures(hash);
+fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
+    let (calls, conflicts, failures) = plugins.stats(hash);
     let mut here = PluginHere { calls, conflicts, failures, ..PluginHere::default() };
     match plugins.local(hash) {
-        Local::Ready => here.ready = true,
-        Local::Fetching(progress) => here.fetched_bytes = progress.done,
-        Local::Missing(why) => here.missing = why,
+        LocalStatus::Ready => here.ready = true,
+        LocalStatus::Fetching(progress) => here.fetched_bytes = progress.done,
+        LocalStatus::Missing(why) => here.missing = why,
     }
     v1::Plugin {
         hash: hex(hash),
@@ -235,11 +235,11 @@ fn shown(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) 
 impl From<PluginError> for Fault {
     fn from(error: PluginError) -> Self {
         let reason = match &error {
-            PluginError::Sandbox(SandboxError::NoRoom { .. }) | PluginError::NoRoom { .. } => Reason::Busy,
+            PluginError::Sandbox(SandboxError::NoSpace { .. }) | PluginError::NoSpace { .. } => Reason::Busy,
             PluginError::Sandbox(_) | PluginError::Kind { .. } => Reason::BadPlugin,
             PluginError::Builtin(_) | PluginError::BuiltinElsewhere => Reason::Exists,
             PluginError::Lawless { .. } => Reason::Lawless,
-            PluginError::Disk(_) | PluginError::Died => Reason::Internal,
+            PluginError::Disk(_) | PluginError::Panicked => Reason::Internal,
         };
         let mut message = error.to_string();
         let end = (0..=MESSAGE_BYTES_MAX.min(message.len())).rev().find(|at| message.is_char_boundary(*at));

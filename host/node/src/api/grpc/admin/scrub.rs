@@ -4,17 +4,17 @@ use super::PROGRESS_PERIOD;
 use crate::service::handle::Handle;
 use crate::service::view::ScrubView;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::node::{DiskFault, ScrubFigures};
+use mks_logic::node::{DiskFault, ScrubStats};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
 use tonic::Status;
 
 /// Streams the progress of a scrub, relative to the statistics `before`, until no partition is pending.
-pub(super) fn progress(handle: Handle, before: ScrubFigures) -> BoxStream<'static, Result<ScrubProgress, Status>> {
-    let next = |going_on: Option<(Handle, ScrubFigures)>| async move {
-        let (handle, before) = going_on?;
+pub(super) fn progress(handle: Handle, before: ScrubStats) -> BoxStream<'static, Result<ScrubProgress, Status>> {
+    let next = |state: Option<(Handle, ScrubStats)>| async move {
+        let (handle, before) = state?;
         tokio::time::sleep(PROGRESS_PERIOD).await;
         let view = handle.view.load().scrub.clone();
-        let now = view.figures;
+        let now = view.stats;
         let found =
             (now.damaged - before.damaged) + (now.altered - before.altered) + (now.unreadable - before.unreadable);
         let known = view.faults.len().saturating_sub(usize::try_from(found).unwrap_or(usize::MAX));
@@ -25,7 +25,7 @@ pub(super) fn progress(handle: Handle, before: ScrubFigures) -> BoxStream<'stati
             damaged: now.damaged - before.damaged,
             altered: now.altered - before.altered,
             unreadable: now.unreadable - before.unreadable,
-            mended: now.mended - before.mended,
+            mended: now.restored - before.restored,
             waiting: now.waiting,
             faults: view.faults[known..].iter().map(fault).collect(),
         };
@@ -35,18 +35,18 @@ pub(super) fn progress(handle: Handle, before: ScrubFigures) -> BoxStream<'stati
 }
 
 pub(super) fn status(view: &ScrubView) -> ScrubStatus {
-    let figures = view.figures;
+    let stats = view.stats;
     ScrubStatus {
-        passes: figures.passes,
-        partitions_done: figures.partitions_done,
-        partitions: figures.partitions,
-        records: figures.records,
-        bytes: figures.bytes,
-        damaged: figures.damaged,
-        altered: figures.altered,
-        unreadable: figures.unreadable,
-        mended: figures.mended,
-        waiting: figures.waiting,
+        passes: stats.passes,
+        partitions_done: stats.partitions_done,
+        partitions: stats.partitions,
+        records: stats.records,
+        bytes: stats.bytes,
+        damaged: stats.damaged,
+        altered: stats.altered,
+        unreadable: stats.unreadable,
+        mended: stats.restored,
+        waiting: stats.waiting,
         faults: view.faults.iter().map(fault).collect(),
     }
 }
@@ -58,6 +58,6 @@ fn fault(fault: &DiskFault) -> v1::DiskFault {
         bucket: fault.place.bucket.into(),
         key: fault.key.map_or_else(String::new, |key| format!("{key:016x}")),
         found_ms: fault.found_ms,
-        mended_ms: fault.mended_ms.unwrap_or(0),
+        mended_ms: fault.restored_ms.unwrap_or(0),
     }
 }

@@ -5,7 +5,7 @@ use crate::security::Caller;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
 use mks_logic::port::ResolverHash;
-use mks_logic::replica::shadow::{Page, Sample, SampleValue, SampleVersion};
+use mks_logic::replica::shadow::{Sample, SampleValue, SampleVersion, TrialReport};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
 /// The keyspaces that a plugin shadows, with the conflicts that it decides differently.
@@ -14,16 +14,16 @@ pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> V
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
         // This node may not have started the trial yet.
-        let page = shadows.page(id).filter(|page| page.shadow.is_like(&shadow));
-        let Page { figures, failure, samples, .. } = page.unwrap_or_else(|| Page::new(shadow));
+        let page = shadows.report(id).filter(|page| page.shadow.is_like(&shadow));
+        let TrialReport { stats, failure, samples, .. } = page.unwrap_or_else(|| TrialReport::new(shadow));
         Some(PluginShadow {
             keyspace: keyspace.name.clone(),
             beside: keyspace.resolver.clone(),
             runs: shadow.runs,
-            conflicts: figures.conflicts,
-            differs: figures.differs,
-            failures: figures.failures,
-            dropped: figures.dropped,
+            conflicts: stats.conflicts,
+            differs: stats.differs,
+            failures: stats.failures,
+            dropped: stats.dropped,
             failure: failure.unwrap_or_default(),
             samples: samples.into_iter().map(sample).collect(),
         })

@@ -26,7 +26,7 @@ impl AdminService {
             warnings: warnings.iter().map(|warning| warning.text.clone()).collect(),
             resident_bytes,
             scrub: Some(scrub::status(&view.scrub)),
-            seals: Some(self.seals(&state)),
+            seals: Some(self.gc_status(&state)),
             warning_details: warnings,
         }
     }
@@ -43,14 +43,14 @@ impl AdminService {
         }
     }
 
-    fn seals(&self, state: &State) -> SealStatus {
-        let sealing = self.handle.view.load().sealing;
+    fn gc_status(&self, state: &State) -> SealStatus {
+        let progress = self.handle.view.load().gc;
         SealStatus {
             closed: state.closed().epoch.0,
-            sealed: state.partitions().map(|partition| state.sealed(partition).epoch.0).collect(),
-            waits: status::seal_waits(&self.handle, state),
-            purging: sealing.map_or(0, |sealing| sealing.purging),
-            purged: sealing.map_or(0, |sealing| sealing.purged),
+            sealed: state.partitions().map(|partition| state.watermark(partition).epoch.0).collect(),
+            waits: status::gc_waits(&self.handle, state),
+            purging: progress.map_or(0, |progress| progress.purging),
+            purged: progress.map_or(0, |progress| progress.purged),
         }
     }
 }

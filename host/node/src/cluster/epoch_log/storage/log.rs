@@ -83,11 +83,11 @@ impl LogStore {
     /// Reads the entries in `from..to`. Stops after the entry that reaches `bytes_max`.
     async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<RaftEntry>, StoreError> {
         blocking(&self.store, move |store| {
-            let (mut entries, mut room) = (Vec::new(), bytes_max);
+            let (mut entries, mut remaining) = (Vec::new(), bytes_max);
             scan(store, from, to, |entry, bytes| {
                 entries.push(entry);
-                room = room.saturating_sub(bytes);
-                if room == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                remaining = remaining.saturating_sub(bytes);
+                if remaining == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
             Ok(entries)
         })

@@ -134,7 +134,7 @@ impl Machine {
     }
 
     /// Stores a snapshot that this node has built, unless a newer one was installed meanwhile. It blocks.
-    fn keep(&self, built: &Stored) -> Result<(), StoreError> {
+    fn save(&self, built: &Stored) -> Result<(), StoreError> {
         let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         if *snapshot > built.meta.last_log_id {
             return Ok(());
@@ -220,7 +220,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Machine {
         let machine = self.clone();
         let built = blocking(&self.store, move |_| {
             let built = machine.build()?;
-            machine.keep(&built)?;
+            machine.save(&built)?;
             Ok(built)
         });
         Ok(built.await.map_err(failure(ErrorSubject::Snapshot(None), ErrorVerb::Write))?.into())
@@ -244,16 +244,16 @@ mod tests {
         let store = mks_store::open(&options).unwrap();
         let machine = Machine::open(Arc::clone(&store)).await.unwrap();
         let stored = |store: &Arc<dyn Store>| current(store.as_ref()).unwrap().map(|stored| stored.meta.snapshot_id);
-        machine.keep(&at(5)).unwrap();
+        machine.save(&at(5)).unwrap();
         let built = machine.build().unwrap();
         machine.install(at(9)).unwrap();
-        machine.keep(&built).unwrap();
+        machine.save(&built).unwrap();
         assert_eq!(stored(&store).as_deref(), Some("9"));
 
         let machine = Machine::open(Arc::clone(&store)).await.unwrap();
-        machine.keep(&at(8)).unwrap();
+        machine.save(&at(8)).unwrap();
         assert_eq!(stored(&store).as_deref(), Some("9"), "also after a restart");
-        machine.keep(&at(10)).unwrap();
+        machine.save(&at(10)).unwrap();
         assert_eq!(stored(&store).as_deref(), Some("10"));
     }
 }

@@ -2,17 +2,17 @@
 
 use super::{Malformed, refused_from_wire, refused_to_wire};
 use crate::runtime::peer::span::{span_from_wire, span_to_wire};
-use mks_logic::cluster::TableDigest;
+use mks_logic::cluster::RingDigest;
 use mks_logic::model::id::Epoch;
 use mks_logic::model::record::Record;
 use mks_logic::protocol::message::PageOutcome;
-use mks_logic::protocol::page::{Page, PageAsk, Row, print};
+use mks_logic::protocol::page::{Page, PageAsk, Row, fingerprint};
 use mks_proto::v1::{self as wire, listed};
 
-pub(super) fn ask_to_wire(epoch: Epoch, table: TableDigest, ask: PageAsk) -> wire::List {
+pub(super) fn ask_to_wire(epoch: Epoch, ring_digest: RingDigest, ask: PageAsk) -> wire::List {
     let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
-    let (span, epoch, table) = (Some(span_to_wire(span)), epoch.0, table.0);
-    wire::List { span, epoch, table, records_max, bytes_max, known, scans }
+    let (span, epoch, ring_digest) = (Some(span_to_wire(span)), epoch.0, ring_digest.0);
+    wire::List { span, epoch, ring_digest, records_max, bytes_max, known, scans }
 }
 
 pub(super) fn ask_from_wire(ask: wire::List) -> Result<PageAsk, Malformed> {
@@ -35,7 +35,7 @@ pub(super) fn outcome_to_wire(outcome: PageOutcome) -> wire::Listed {
 pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Malformed> {
     let row = |wire::Row { engine_key, record }: wire::Row| {
         let record = Record::decode(&record).map_err(|_| Malformed("a damaged record"))?;
-        Ok(Row { print: print(&engine_key, &record), engine_key, record })
+        Ok(Row { print: fingerprint(&engine_key, &record), engine_key, record })
     };
     Ok(match listed.outcome.ok_or(Malformed("an answer without an outcome"))? {
         listed::Outcome::Page(wire::Page { rows, missing, stop }) => {
@@ -56,7 +56,7 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
     let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
     let version = Version { dot, written: Hlc(4), epoch: Epoch(5), expires_ms: 6, digest, value: Some("v".into()) };
     let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
-    let row = Row { print: print(&engine_key, &record), engine_key, record };
+    let row = Row { print: fingerprint(&engine_key, &record), engine_key, record };
     let span = Span {
         keyspace: KeyspaceId(1),
         partition: PartitionId(u16::MAX),
@@ -72,5 +72,5 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
         PageOutcome::Refused(Refused::Busy),
     ];
     let listed = outcomes.map(|outcome| Message::Listed { tag, outcome });
-    [Message::List { tag, epoch: Epoch(3), table: TableDigest(8), ask }].into_iter().chain(listed).collect()
+    [Message::List { tag, epoch: Epoch(3), ring_digest: RingDigest(8), ask }].into_iter().chain(listed).collect()
 }

@@ -3,7 +3,7 @@
 
 use super::{Malformed, key_from_wire, key_to_wire};
 use bytes::Bytes;
-use mks_logic::cluster::TableDigest;
+use mks_logic::cluster::RingDigest;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::model::id::{BUCKETS, Epoch, Key, PartitionId};
@@ -18,43 +18,46 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest engine key, which holds the escaped partition key and the sort key.
 const ENGINE_KEY_BYTES_MAX: usize = 64 << 10;
 
-pub(super) fn ask_to_wire(table: TableDigest, ask: SyncAsk) -> wire::SyncAsk {
+pub(super) fn ask_to_wire(ring_digest: RingDigest, ask: SyncAsk) -> wire::SyncAsk {
     let range = Some(range_to_wire(ask.range()));
     let ask = match ask {
-        SyncAsk::Root { code, root, .. } => {
-            Ask::Root(wire::SyncRoot { code, root_high: (root >> 64) as u64, root_low: root as u64 })
+        SyncAsk::Root { plugin, root, .. } => {
+            Ask::Root(wire::SyncRoot { code: plugin, root_high: (root >> 64) as u64, root_low: root as u64 })
         }
         SyncAsk::Sketches { nonce, sketches, .. } => {
-            let sketch =
-                |Sketch { bucket, bits, sums }| wire::SyncSketch { bucket: bucket.into(), bits: bits.into(), sums };
+            let sketch = |Sketch { bucket, bits, digests }| wire::SyncSketch {
+                bucket: bucket.into(),
+                bits: bits.into(),
+                digests,
+            };
             Ask::Sketches(wire::SyncSketches { nonce, sketches: sketches.into_iter().map(sketch).collect() })
         }
-        SyncAsk::Mend { nonce, records, wants, after, .. } => {
+        SyncAsk::Repair { nonce, records, wants, after, .. } => {
             let want = |Prints { bucket, prints }| wire::SyncPrints { bucket: bucket.into(), prints };
             let (records, wants) = (records_to_wire(records), wants.into_iter().map(want).collect());
-            Ask::Mend(wire::SyncMend { nonce, records, wants, after })
+            Ask::Repair(wire::SyncRepair { nonce, records, wants, after })
         }
         SyncAsk::Pull { buckets, after, .. } => {
             Ask::Pull(wire::SyncPull { buckets: buckets.into_iter().map(u32::from).collect(), after })
         }
     };
-    wire::SyncAsk { range, ask: Some(ask), table: table.0 }
+    wire::SyncAsk { range, ask: Some(ask), ring_digest: ring_digest.0 }
 }
 
 pub(super) fn ask_from_wire(asked: wire::SyncAsk) -> Result<SyncAsk, Malformed> {
     let range = range_from_wire(asked.range.ok_or(Malformed("a comparison without its range"))?)?;
     match asked.ask.ok_or(Malformed("a comparison of an unknown kind"))? {
-        Ask::Root(wire::SyncRoot { code, root_high, root_low }) => {
-            Ok(SyncAsk::Root { range, code, root: u128::from(root_high) << 64 | u128::from(root_low) })
+        Ask::Root(wire::SyncRoot { code: plugin, root_high, root_low }) => {
+            Ok(SyncAsk::Root { range, plugin, root: u128::from(root_high) << 64 | u128::from(root_low) })
         }
         Ask::Sketches(wire::SyncSketches { nonce, sketches }) => {
             let sketches = sketches.into_iter().map(sketch_from_wire).collect::<Result<_, _>>()?;
             Ok(SyncAsk::Sketches { range, nonce, sketches })
         }
-        Ask::Mend(wire::SyncMend { nonce, records, wants, after }) => {
+        Ask::Repair(wire::SyncRepair { nonce, records, wants, after }) => {
             let wants = wants.into_iter().map(prints_from_wire).collect::<Result<_, _>>()?;
             let (records, after) = (records_from_wire(records)?, engine_key(after)?);
-            Ok(SyncAsk::Mend { range, nonce, records, wants, after })
+            Ok(SyncAsk::Repair { range, nonce, records, wants, after })
         }
         Ask::Pull(wire::SyncPull { buckets, after }) => {
             if !buckets.is_sorted_by(|a, b| a < b) {
@@ -70,7 +73,7 @@ pub(super) fn answer_to_wire(answer: SyncAnswer) -> wire::SyncAnswer {
     let answer = match answer {
         SyncAnswer::Same => Answer::Same(true),
         SyncAnswer::Drift => Answer::Drift(true),
-        SyncAnswer::Sums(sums) => Answer::Sums(wire::SyncSums { sums }),
+        SyncAnswer::Digests(digests) => Answer::Digests(wire::SyncDigests { digests }),
         SyncAnswer::Lists { lists, covered } => {
             let list = |List { bucket, bits, slices, prints, more }| {
                 let slices = slices.into_iter().map(u32::from).collect();
@@ -90,8 +93,10 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
     match answer.answer.ok_or(Malformed("an answer to a comparison of an unknown kind"))? {
         Answer::Same(_) => Ok(SyncAnswer::Same),
         Answer::Drift(_) => Ok(SyncAnswer::Drift),
-        Answer::Sums(wire::SyncSums { sums }) if sums.len() == BUCKETS as usize => Ok(SyncAnswer::Sums(sums)),
-        Answer::Sums(_) => Err(Malformed("not one digest for each bucket")),
+        Answer::Digests(wire::SyncDigests { digests }) if digests.len() == BUCKETS as usize => {
+            Ok(SyncAnswer::Digests(digests))
+        }
+        Answer::Digests(_) => Err(Malformed("not one digest for each bucket")),
         Answer::Lists(wire::SyncLists { lists, covered }) => {
             let lists = lists.into_iter().map(list_from_wire).collect::<Result<_, _>>()?;
             Ok(SyncAnswer::Lists { lists, covered })
@@ -134,12 +139,12 @@ fn bits_from_wire(bits: u32) -> Result<u8, Malformed> {
 }
 
 fn sketch_from_wire(sketch: wire::SyncSketch) -> Result<Sketch, Malformed> {
-    let wire::SyncSketch { bucket, bits, sums } = sketch;
+    let wire::SyncSketch { bucket, bits, digests } = sketch;
     let (bucket, bits) = (bucket_from_wire(bucket)?, bits_from_wire(bits)?);
-    if sums.len() != 1 << bits {
+    if digests.len() != 1 << bits {
         return Err(Malformed("not one digest for each slice"));
     }
-    Ok(Sketch { bucket, bits, sums })
+    Ok(Sketch { bucket, bits, digests })
 }
 
 fn list_from_wire(list: wire::SyncList) -> Result<List, Malformed> {
@@ -189,7 +194,7 @@ fn refusal_to_wire(refused: SyncRefused) -> wire::SyncRefusal {
         SyncRefused::Unready => (3, 0),
         SyncRefused::NotOwner => (4, 0),
         SyncRefused::Store => (5, 0),
-        SyncRefused::OtherTable => (6, 0),
+        SyncRefused::RingMismatch => (6, 0),
     };
     wire::SyncRefusal { reason, epoch }
 }
@@ -201,7 +206,7 @@ fn refusal_from_wire(refused: wire::SyncRefusal) -> Result<SyncRefused, Malforme
         3 => Ok(SyncRefused::Unready),
         4 => Ok(SyncRefused::NotOwner),
         5 => Ok(SyncRefused::Store),
-        6 => Ok(SyncRefused::OtherTable),
+        6 => Ok(SyncRefused::RingMismatch),
         _ => Err(Malformed("an unknown refusal")),
     }
 }
@@ -236,13 +241,19 @@ mod tests {
     }
 
     fn asks() -> Vec<SyncAsk> {
-        let sketch = Sketch { bucket: 1_023, bits: 1, sums: vec![u64::MAX, 0] };
+        let sketch = Sketch { bucket: 1_023, bits: 1, digests: vec![u64::MAX, 0] };
         let wants = vec![Prints { bucket: 0, prints: vec![1, 1, u64::MAX] }];
         let with = |age| Range { age, ..RANGE };
         vec![
-            SyncAsk::Root { range: with(Age::Closed), code: u64::MAX, root: u128::MAX - 1 },
+            SyncAsk::Root { range: with(Age::Closed), plugin: u64::MAX, root: u128::MAX - 1 },
             SyncAsk::Sketches { range: with(Age::Open), nonce: 1, sketches: vec![sketch] },
-            SyncAsk::Mend { range: RANGE, nonce: 2, records: records(), wants, after: Bytes::from_static(&[0, 3, 1]) },
+            SyncAsk::Repair {
+                range: RANGE,
+                nonce: 2,
+                records: records(),
+                wants,
+                after: Bytes::from_static(&[0, 3, 1]),
+            },
             SyncAsk::Pull { range: RANGE, buckets: vec![5, 6, 9], after: "after".into() },
         ]
     }
@@ -255,12 +266,12 @@ mod tests {
             SyncRefused::Unready,
             SyncRefused::NotOwner,
             SyncRefused::Store,
-            SyncRefused::OtherTable,
+            SyncRefused::RingMismatch,
         ];
         let mut answers = vec![
             SyncAnswer::Same,
             SyncAnswer::Drift,
-            SyncAnswer::Sums(vec![u64::MAX; BUCKETS as usize]),
+            SyncAnswer::Digests(vec![u64::MAX; BUCKETS as usize]),
             SyncAnswer::Lists { lists: vec![list], covered: 1 },
             SyncAnswer::Records { records: records(), more: true, next: "next".into(), refused: 3 },
         ];
@@ -271,7 +282,7 @@ mod tests {
     #[test]
     fn every_anti_entropy_message_round_trips() {
         for ask in asks() {
-            assert_eq!(ask_from_wire(ask_to_wire(TableDigest(8), ask.clone())), Ok(ask));
+            assert_eq!(ask_from_wire(ask_to_wire(RingDigest(8), ask.clone())), Ok(ask));
         }
         for answer in answers() {
             assert_eq!(answer_from_wire(answer_to_wire(answer.clone())), Ok(answer));
@@ -290,7 +301,7 @@ mod tests {
         ] {
             assert!(range_from_wire(range).is_err(), "{range:?}");
         }
-        let sketch = |bucket, bits, sums| wire::SyncSketch { bucket, bits, sums };
+        let sketch = |bucket, bits, digests| wire::SyncSketch { bucket, bits, digests };
         for sketch in [sketch(1_024, 0, vec![0]), sketch(0, 13, vec![0; 1 << 13]), sketch(0, 1, vec![0])] {
             assert!(sketch_from_wire(sketch).is_err());
         }
@@ -304,9 +315,9 @@ mod tests {
         assert!(records_from_wire(vec![record]).is_err());
         assert!(records_from_wire(vec![wire::SyncRecord { key: None, record: Bytes::new() }]).is_err());
         assert!(engine_key(vec![0; ENGINE_KEY_BYTES_MAX + 1].into()).is_err());
-        let sums = wire::SyncAnswer { answer: Some(Answer::Sums(wire::SyncSums { sums: vec![0; 3] })) };
-        assert!(answer_from_wire(sums).is_err());
-        assert!(ask_from_wire(wire::SyncAsk { range: Some(good), ask: None, table: 0 }).is_err());
+        let digests = wire::SyncAnswer { answer: Some(Answer::Digests(wire::SyncDigests { digests: vec![0; 3] })) };
+        assert!(answer_from_wire(digests).is_err());
+        assert!(ask_from_wire(wire::SyncAsk { range: Some(good), ask: None, ring_digest: 0 }).is_err());
         assert!(refusal_from_wire(wire::SyncRefusal { reason: 7, epoch: 0 }).is_err());
     }
 }

@@ -16,7 +16,7 @@ fn requests() -> Vec<Request> {
         Operation::Put { key: some_key(), value: Bytes::new() },
         Operation::Get { key: Key { sort_key: Bytes::new(), ..some_key() } },
         Operation::Apply { key: some_key(), operation: "add 3".into() },
-        Operation::View { key: some_key(), question: Bytes::new() },
+        Operation::View { key: some_key(), query: Bytes::new() },
         Operation::Delete { key: some_key() },
         Operation::List(Listing {
             span: Span { reverse: true, ..Span::of_sort_keys(&some_key(), 8, b"a", None) },
@@ -103,12 +103,12 @@ fn replies() -> Vec<Reply> {
         Ok(Polled { reset: true, replayed_bytes: 9, ..Polled::empty(Cursor::new(false), true) }.into()),
         Err(OpError::BehindSession),
         Err(OpError::NoOwner),
-        Err(OpError::UnderWay),
+        Err(OpError::InProgress),
         Err(OpError::ContextNeeded),
         Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
-        Err(OpError::NotNamed { refused: "its disk is full".into() }),
+        Err(OpError::NoDot { refused: "its disk is full".into() }),
     ];
-    replies.extend(MEASURED.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
+    replies.extend(LIMITED_PARTS.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
     replies
 }
 

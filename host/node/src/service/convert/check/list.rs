@@ -3,7 +3,7 @@
 use super::{Checker, size};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
-use crate::service::scan::Walk;
+use crate::service::scan::ScanPlan;
 use bytes::Bytes;
 use mks_logic::model::id::PartitionId;
 use mks_logic::protocol::operation::{Operation, OperationKind};
@@ -42,7 +42,7 @@ impl Checker<'_> {
 
     /// # Errors
     /// If the request is invalid or not permitted. Nothing was read.
-    pub fn scan(self, request: v1::ScanRequest) -> Result<Walk, Fault> {
+    pub fn scan(self, request: v1::ScanRequest) -> Result<ScanPlan, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
         let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
         let partitions = self.segment(segment, segments)?;
@@ -53,7 +53,7 @@ impl Checker<'_> {
         }
         let mut span = Span::of_partition(id, PartitionId(partitions.start as u16));
         if !next.is_empty() {
-            let boundary = cursor::open(self.state.cluster, (&span, true), &next).map_err(bad_token)?;
+            let boundary = cursor::decode(self.state.cluster, (&span, true), &next).map_err(bad_token)?;
             let partition = boundary.get(..2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]));
             let partition = partition.filter(|partition| partitions.contains(&u32::from(*partition)));
             let partition = partition.ok_or_else(|| {
@@ -64,7 +64,7 @@ impl Checker<'_> {
         }
         let listing = Listing { span, show: show_of(show)?, limit: LIMIT_MAX, scans: true };
         let request = self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)?;
-        Ok(Walk { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
+        Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
     /// The partitions of one segment. A `segments` of 0 is treated as 1.
@@ -85,7 +85,7 @@ impl Checker<'_> {
         if next.is_empty() {
             return Ok(span);
         }
-        let boundary = cursor::open(self.state.cluster, (&span, scans), next).map_err(bad_token)?;
+        let boundary = cursor::decode(self.state.cluster, (&span, scans), next).map_err(bad_token)?;
         if boundary < span.start || boundary > span.end {
             let message = "the page token lies outside of these bounds. Send it with the bounds of the page before";
             return Err(Fault::new(Reason::BadToken, message));
@@ -122,7 +122,7 @@ fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
 /// The inclusive lower bound and the exclusive upper bound of a range's sort keys.
 fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<(Bytes, Option<Bytes>), Fault> {
     let from = start.map_or(prefix, |start| start.max(prefix)).clone();
-    let to = above(prefix).into_iter().chain(end.cloned()).min();
+    let to = prefix_end(prefix).into_iter().chain(end.cloned()).min();
     if to.as_ref().is_none_or(|to| from < *to) {
         return Ok((from, to));
     }
@@ -134,11 +134,11 @@ fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<
 }
 
 /// The smallest byte string that is greater than every key with `prefix`. `None` if the prefix is empty or all `0xff`.
-pub(super) fn above(prefix: &[u8]) -> Option<Bytes> {
+pub(super) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut above = prefix[..=last].to_vec();
-    above[last] += 1;
-    Some(above.into())
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end.into())
 }
 
 #[cfg(test)]
@@ -156,6 +156,6 @@ mod tests {
         assert_eq!(of("2026-", Some("2026-03"), Some("2027")), is("2026-03", Some("2026.")));
         assert_eq!(of("", Some("b"), Some("a")), None);
         assert_eq!(of("a", Some("b"), None), None);
-        assert_eq!((above(b"a\xff\xff"), above(b"\xff")), (Some("b".into()), None));
+        assert_eq!((prefix_end(b"a\xff\xff"), prefix_end(b"\xff")), (Some("b".into()), None));
     }
 }

@@ -1,7 +1,7 @@
 //! Validates watch requests.
 
 use super::Checker;
-use super::list::{above, bad_token, show_of};
+use super::list::{bad_token, prefix_end, show_of};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
 use mks_logic::model::id::PartitionId;
@@ -66,7 +66,7 @@ impl Checker<'_> {
                     "a watch of a partition key has a sort key; leave it out, or watch a prefix",
                 ));
             }
-            Scope::PartitionKey | Scope::Prefix => above(&key.sort_key),
+            Scope::PartitionKey | Scope::Prefix => prefix_end(&key.sort_key),
             _ => Some([&key.sort_key[..], &[0]].concat().into()),
         };
         Ok(Span::of_sort_keys(&key, self.state.partition_bits, &key.sort_key, end.as_deref()))

@@ -1,0 +1,147 @@
+//! Bootstraps the cluster, and admits nodes that join or restart.
+
+use super::names::check_name;
+use super::{
+    ADDRESSES_MOVE_LEVEL, Addresses, Applied, BOOT_IDS_MAX, MEMBERS_MAX, Member, Refusal, SUPERSEDED_MAX, State,
+};
+use crate::cluster::ring::PARTITION_BITS_MAX;
+use crate::model::id::{Epoch, Incarnation, NodeId};
+use crate::port::ResolverHash;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// The boot ids that a data directory has stored, which reveal an old copy of the directory.
+///
+/// The epoch log admits a process only if its directory has the boot id that was admitted last, and is as recent as
+/// that process reported. An old copy would bring back values that were overwritten or deleted since.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BootIds {
+    /// The latest boot id whose admission the directory has recorded.
+    pub admitted: Option<u128>,
+    /// The epoch that the directory had stored when the first process in `since` started.
+    pub epoch: Epoch,
+    /// All boot ids after `admitted`, including that of the process that asks for admission. Empty: skip the check.
+    pub since: Vec<u128>,
+}
+
+impl BootIds {
+    /// Whether the directory is up to date, given the last admitted `boot_id` and the last epoch that it reported as
+    /// `drained`. A node reports an epoch as drained only after it has stored the epoch two later.
+    fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
+        let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
+        self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds
+    }
+}
+
+impl State {
+    pub(super) fn found(
+        &mut self,
+        cluster: u128,
+        partition_bits: u8,
+        expect: u32,
+        resolver: &str,
+        resolver_hash: ResolverHash,
+    ) -> Result<Applied, Refusal> {
+        if self.cluster != 0 {
+            return Err(Refusal::Order(format!("the cluster {:032x} exists already", self.cluster)));
+        }
+        if cluster == 0 {
+            return Err(Refusal::Invalid("the id of a cluster can't be zero".to_string()));
+        }
+        if partition_bits == 0 || partition_bits > PARTITION_BITS_MAX {
+            return Err(Refusal::Invalid(format!(
+                "a cluster has 2^1 to 2^{PARTITION_BITS_MAX} partitions, not 2^{partition_bits}"
+            )));
+        }
+        if expect == 0 || expect as usize > MEMBERS_MAX {
+            return Err(Refusal::Invalid(format!("a cluster starts with 1 to {MEMBERS_MAX} nodes, not {expect}")));
+        }
+        check_name("resolver", resolver)?;
+        *self = Self {
+            cluster,
+            epoch: Epoch(1),
+            partition_bits,
+            expect,
+            keyspace_next: 1,
+            default_resolver: resolver.to_string(),
+            default_resolver_hash: Some(resolver_hash),
+            ..Self::default()
+        };
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn open(&mut self, node: NodeId, mut member: Member, boot_ids: &BootIds) -> Result<Applied, Refusal> {
+        member.check(node)?;
+        let named = boot_ids.since.len();
+        if named > BOOT_IDS_MAX {
+            return Err(Refusal::Invalid(format!(
+                "{node} reports {named} starts since it was last admitted; the limit is {BOOT_IDS_MAX}"
+            )));
+        }
+        let drained = self.drained(node).epoch;
+        let sharing = self.sharing(node, &member.addresses);
+        if let Some((other, address)) = sharing.first().filter(|_| self.level < ADDRESSES_MOVE_LEVEL) {
+            return Err(Refusal::address_taken(node, address, *other));
+        }
+        let moved: Vec<NodeId> = sharing.into_iter().map(|(other, _)| other).collect();
+        if self.removed.contains_key(&node) {
+            return Err(Refusal::Removed { node });
+        }
+        let forming = self.ring.is_none();
+        let Some(known) = self.members.get_mut(&node) else {
+            if self.members.len() >= MEMBERS_MAX {
+                return Err(Refusal::Invalid(format!("the cluster has {MEMBERS_MAX} nodes, which is the limit")));
+            }
+            member.incarnation = Incarnation(1);
+            self.members.insert(node, member);
+            self.forget_addresses(&moved);
+            self.advance();
+            return Ok(Applied::Opened(Incarnation(1)));
+        };
+        if known.directory != member.directory {
+            return Err(Refusal::IdTaken { node });
+        }
+        let superseded = self.superseded.entry(node).or_default();
+        if superseded.contains(&member.boot_id) {
+            return Err(Refusal::Superseded { node });
+        }
+        member.incarnation = known.incarnation;
+        if known.boot_id != member.boot_id {
+            if !boot_ids.is_up_to_date(known.boot_id, drained) {
+                return Err(Refusal::RolledBack { node });
+            }
+            member.incarnation.0 += 1;
+            if superseded.len() == SUPERSEDED_MAX {
+                superseded.remove(0);
+            }
+            superseded.push(known.boot_id);
+        }
+        let granted = member.incarnation;
+        member.state = known.state;
+        if !forming {
+            // Once the cluster is formed, only a `ChangeRequest` changes zone and weight. The node's config does not.
+            (member.zone, member.weight) = (core::mem::take(&mut known.zone), known.weight);
+        }
+        *known = member;
+        self.forget_addresses(&moved);
+        Ok(Applied::Opened(granted))
+    }
+
+    /// The other members that have one of these addresses, each with the first address in common.
+    #[must_use]
+    pub fn sharing<'a>(&self, node: NodeId, addresses: &'a Addresses) -> Vec<(NodeId, &'a str)> {
+        let others = self.members.iter().filter(|(other, _)| **other != node);
+        others.filter_map(|(other, there)| Some((*other, addresses.shared_with(&there.addresses)?))).collect()
+    }
+
+    /// Clears the addresses of these members. Each of them reports new addresses when it is admitted again.
+    fn forget_addresses(&mut self, moved: &[NodeId]) {
+        for node in moved {
+            if let Some(member) = self.members.get_mut(node) {
+                member.addresses = Addresses::default();
+            }
+        }
+    }
+}

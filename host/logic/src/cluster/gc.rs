@@ -1,0 +1,312 @@
+//! The replicated state of tombstone GC: reports of the members, and the GC watermarks that follow from them
+//! (`docs/design/tombstones.md`).
+//!
+//! - An epoch is *closed* when every member has reported that it is *drained* of it. Owners then refuse late copies of
+//!   its writes.
+//! - A partition's *watermark* advances to a closed epoch when all its owners have *confirmed* it. Each owner then has
+//!   every record that the others had when the epoch was closed.
+//! - The old and new owners of a moved partition are its *leftovers*, until they report that they have deleted all data
+//!   that they don't own.
+
+use super::{Change, MemberState, Refusal, State};
+use crate::cluster::ring::RING_WIDTH_MAX;
+use crate::model::id::{Epoch, Incarnation, NodeId, PartitionId};
+use crate::model::time::Hlc;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+/// Number of `Drained` reports kept per member. Closing an epoch may need an older report of a member that is ahead.
+const DRAINED_KEPT: usize = 4;
+/// Number of recent closed epochs whose clock is kept even if unused, because an owner may still confirm one of them.
+const CLOSINGS_KEPT: usize = 16;
+/// Maximum number of partitions that one entry can confirm.
+pub const CONFIRM_MAX: usize = 4_096;
+
+/// A bound for tombstone GC: an epoch, and a clock below all timestamps of later epochs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Watermark {
+    /// The last epoch that the watermark covers.
+    pub epoch: Epoch,
+    /// All timestamps of later epochs are higher than this clock.
+    pub clock: Hlc,
+}
+
+impl Watermark {
+    /// Whether the watermark covers a tombstone with this epoch and timestamp, and so every version that it hides.
+    #[must_use]
+    pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
+        epoch <= self.epoch && written <= self.clock
+    }
+}
+
+/// The progress of tombstone GC in the whole cluster.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct GcState {
+    /// The latest `Drained` reports of each member, oldest first.
+    drained: BTreeMap<NodeId, Vec<Watermark>>,
+    closed: Watermark,
+    /// The clock of each closed epoch that a watermark or a confirmation refers to, or still may.
+    clocks: BTreeMap<Epoch, Hlc>,
+    /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
+    watermarks: BTreeMap<PartitionId, Epoch>,
+    /// The closed epoch that each owner has confirmed, if it is later than the partition's watermark.
+    confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
+    /// The nodes that may store data of a partition without owning it.
+    leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
+}
+
+/// What a partition's GC watermark waits for before it can advance.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Awaited {
+    /// Members that have not reported an epoch after the closed one as drained.
+    Drained(Vec<NodeId>),
+    /// The end of the change that moves the partition.
+    Change,
+    /// Nodes that have not deleted their leftover data of the partition.
+    Leftovers(Vec<NodeId>),
+    /// Owners that have not confirmed the closed epoch.
+    Owners(Vec<NodeId>),
+}
+
+impl State {
+    /// The latest closed epoch, with its clock. Owners refuse late copies of writes up to that epoch.
+    #[must_use]
+    pub fn closed(&self) -> Watermark {
+        self.gc.closed
+    }
+
+    /// The GC watermark of a partition.
+    #[must_use]
+    pub fn watermark(&self, partition: PartitionId) -> Watermark {
+        let epoch = self.gc.watermarks.get(&partition).copied().unwrap_or_default();
+        Watermark { epoch, clock: self.gc.clocks.get(&epoch).copied().unwrap_or_default() }
+    }
+
+    /// The latest `Drained` report of a member.
+    #[must_use]
+    pub fn drained(&self, node: NodeId) -> Watermark {
+        self.gc.drained.get(&node).and_then(|reports| reports.last()).copied().unwrap_or_default()
+    }
+
+    /// The latest closed epoch that an owner has confirmed for a partition.
+    #[must_use]
+    pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
+        let ahead = self.gc.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
+        ahead.unwrap_or_else(|| self.watermark(partition).epoch)
+    }
+
+    /// Whether `epoch` is a closed epoch that an owner can still confirm.
+    #[must_use]
+    pub fn knows_closing(&self, epoch: Epoch) -> bool {
+        self.gc.clocks.contains_key(&epoch)
+    }
+
+    /// The nodes that may store data of a partition without owning it.
+    pub fn leftovers(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
+        self.gc.leftovers.get(&partition).into_iter().flatten().copied()
+    }
+
+    /// The leftover nodes of every partition that has any.
+    pub(super) const fn all_leftovers(&self) -> &BTreeMap<PartitionId, BTreeSet<NodeId>> {
+        &self.gc.leftovers
+    }
+
+    /// Whether tombstone GC waits for `node` to delete data that it does not own.
+    #[must_use]
+    pub fn is_leftover(&self, node: NodeId) -> bool {
+        self.gc.leftovers.values().any(|nodes| nodes.contains(&node))
+    }
+
+    /// The owners of a partition in any keyspace. All of them must confirm before its watermark advances.
+    #[must_use]
+    pub fn gc_owners(&self, partition: PartitionId) -> &[NodeId] {
+        self.owners(partition, self.widest())
+    }
+
+    /// Whether the running change alters any keyspace's N, R or W, or the partition's list of owners. The order of the
+    /// list counts too, because it decides the owners in keyspaces that are created later.
+    #[must_use]
+    pub fn is_moving(&self, partition: PartitionId) -> bool {
+        let moves = |change: &Change| {
+            let next = change.next.owners(partition, RING_WIDTH_MAX);
+            !change.copies.is_empty() || next != self.owners(partition, RING_WIDTH_MAX)
+        };
+        self.change.as_ref().is_some_and(moves)
+    }
+
+    /// What the partition's GC watermark waits for before it can advance.
+    #[must_use]
+    pub fn awaits(&self, partition: PartitionId) -> Awaited {
+        let closed = self.closed().epoch;
+        if self.is_moving(partition) {
+            return Awaited::Change;
+        }
+        let leftovers: Vec<NodeId> = self.leftovers(partition).collect();
+        if !leftovers.is_empty() {
+            return Awaited::Leftovers(leftovers);
+        }
+        let lacks = |node: &NodeId| self.confirmed(partition, *node) < closed;
+        let owners: Vec<NodeId> = self.gc_owners(partition).iter().copied().filter(lacks).collect();
+        if !owners.is_empty() {
+            return Awaited::Owners(owners);
+        }
+        Awaited::Drained(self.undrained().collect())
+    }
+
+    /// The members whose `Drained` report is missing before another epoch can be closed.
+    pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
+        living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
+    }
+
+    pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
+        let last = self.drained(node).epoch;
+        let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
+        // A restarted node may assign timestamps below the clock that its previous process reported.
+        if member.state == MemberState::Dead || member.incarnation != incarnation {
+            return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
+        }
+        if report.epoch <= last {
+            return Err(Refusal::Order(format!("{node} has already reported that it is drained of epoch {last}")));
+        }
+        if report.epoch.0.saturating_add(2) > self.epoch.0 {
+            return Err(Refusal::Invalid(format!("{node} may still coordinate writes in epoch {}", report.epoch)));
+        }
+        let reports = self.gc.drained.entry(node).or_default();
+        if reports.len() == DRAINED_KEPT {
+            reports.remove(0);
+        }
+        reports.push(report);
+        Ok(())
+    }
+
+    pub(super) fn confirm(
+        &mut self,
+        node: NodeId,
+        closed: Epoch,
+        changes: u64,
+        partitions: &[PartitionId],
+    ) -> Result<(), Refusal> {
+        if !self.has_living(node) {
+            return Err(Refusal::NodeUnknown { node });
+        }
+        if changes != self.changes {
+            return Err(Refusal::Order(format!(
+                "{node} reported this when {changes} changes had begun; now it is {}",
+                self.changes
+            )));
+        }
+        if !self.knows_closing(closed) {
+            return Err(Refusal::Order(format!("epoch {closed} is not closed, or a later one is closed already")));
+        }
+        let may = |partition: &&PartitionId| {
+            let waits = self.is_moving(**partition) || self.gc.leftovers.contains_key(*partition);
+            let new = self.confirmed(**partition, node) < closed;
+            new && !waits && self.gc_owners(**partition).contains(&node)
+        };
+        let confirmed: Vec<PartitionId> = partitions.iter().take(CONFIRM_MAX).filter(may).copied().collect();
+        if confirmed.is_empty() {
+            return Err(Refusal::Order(format!("{node} can confirm none of these partitions, or did so already")));
+        }
+        for partition in confirmed {
+            self.gc.confirmed.entry(partition).or_default().insert(node, closed);
+            self.advance_watermark(partition);
+        }
+        Ok(())
+    }
+
+    /// Advances a partition's watermark to the latest epoch that all its owners have confirmed.
+    fn advance_watermark(&mut self, partition: PartitionId) {
+        let owners = self.gc_owners(partition);
+        let Some(epoch) = owners.iter().map(|owner| self.confirmed(partition, *owner)).min() else { return };
+        if epoch <= self.watermark(partition).epoch {
+            return;
+        }
+        let owners = owners.to_vec();
+        self.gc.watermarks.insert(partition, epoch);
+        if let Some(ahead) = self.gc.confirmed.get_mut(&partition) {
+            ahead.retain(|owner, confirmed| *confirmed > epoch && owners.contains(owner));
+            if ahead.is_empty() {
+                self.gc.confirmed.remove(&partition);
+            }
+        }
+    }
+
+    pub(super) fn rid(&mut self, node: NodeId, changes: u64) -> Result<(), Refusal> {
+        if self.change.is_some() || changes != self.changes {
+            return Err(Refusal::Order(format!(
+                "{node} reported this when {changes} changes had begun; now it is {}",
+                self.changes
+            )));
+        }
+        if !self.is_leftover(node) {
+            return Err(Refusal::Order(format!("no partition waits for {node} to drop its data")));
+        }
+        self.gc.forget_leftover(node);
+        Ok(())
+    }
+
+    /// Voids the confirmations of moving partitions when a change begins, and marks their old and new owners as
+    /// leftovers.
+    pub(super) fn unconfirm_moving(&mut self) {
+        for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
+            let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
+            let all: BTreeSet<NodeId> = self.owners(partition, RING_WIDTH_MAX).iter().chain(next).copied().collect();
+            self.gc.confirmed.remove(&partition);
+            self.gc.leftovers.entry(partition).or_default().extend(all);
+        }
+    }
+
+    /// Closes the latest epoch of which all living members are drained. Runs after every applied entry.
+    pub(super) fn close(&mut self) {
+        self.forget_removed_members();
+        if self.ring.is_none() {
+            return;
+        }
+        let reports = |node: &NodeId| self.gc.drained.get(node).map_or(&[][..], |reports| &reports[..]);
+        let living = || self.members.keys().filter(|node| self.has_living(**node));
+        let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
+        let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
+        // The clock reported for a later epoch is no lower bound for the timestamps right after `epoch`.
+        let belongs = |report: &&Watermark| report.epoch <= epoch;
+        let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
+        let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();
+        self.gc.closed = Watermark { epoch, clock: clock.max(self.gc.closed.clock) };
+        self.gc.clocks.insert(epoch, self.gc.closed.clock);
+        self.gc.forget_clocks();
+    }
+
+    /// Deletes the reports, confirmations and leftover marks of nodes that are no longer members.
+    fn forget_removed_members(&mut self) {
+        let gone = |node: &&NodeId| !self.members.contains_key(*node);
+        let known = self.gc.drained.keys().chain(self.gc.leftovers.values().flatten());
+        let known = known.chain(self.gc.confirmed.values().flat_map(BTreeMap::keys));
+        let gone: BTreeSet<NodeId> = known.filter(gone).copied().collect();
+        for node in gone {
+            self.gc.drained.remove(&node);
+            self.gc.forget_leftover(node);
+            self.gc.confirmed.values_mut().for_each(|owners| {
+                owners.remove(&node);
+            });
+            self.gc.confirmed.retain(|_, owners| !owners.is_empty());
+        }
+    }
+}
+
+impl GcState {
+    fn forget_leftover(&mut self, node: NodeId) {
+        self.leftovers.values_mut().for_each(|nodes| {
+            nodes.remove(&node);
+        });
+        self.leftovers.retain(|_, nodes| !nodes.is_empty());
+    }
+
+    fn forget_clocks(&mut self) {
+        let used = self.watermarks.values().chain(self.confirmed.values().flat_map(BTreeMap::values));
+        let used: BTreeSet<Epoch> = used.copied().collect();
+        let latest: BTreeSet<Epoch> = self.clocks.keys().rev().take(CLOSINGS_KEPT).copied().collect();
+        self.clocks.retain(|epoch, _| used.contains(epoch) || latest.contains(epoch));
+    }
+}

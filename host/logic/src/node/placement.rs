@@ -1,0 +1,161 @@
+//! Chooses the owners for a read or a write from the current ring, and detects peers whose ring differs.
+//!
+//! While a partition moves, it has old and new owners. A running operation restarts with the current owners if the ring
+//! changes, or if an owner reports a later epoch.
+//!
+//! All nodes in one epoch have the same ring, provided that they apply the epoch log identically. Each request carries
+//! the digest of the sender's ring ([`TableDigest`]). So the first request to or from a diverged node exposes it, and
+//! no quorum combines answers from different rings.
+
+use super::{Kind, Node, Op, Step};
+use crate::cluster::{RingDigest, State};
+use crate::coordinator::get::ReadOp;
+use crate::coordinator::put::ReplicaSet;
+use crate::coordinator::quorum::Spread;
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::time::Hlc;
+use crate::protocol::error::OpError;
+use crate::protocol::message::Tag;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+/// The ring digests of this node's current epoch and of its previous one.
+#[derive(Debug, Default)]
+pub(crate) struct RingDigests {
+    now: (Epoch, RingDigest),
+    before: (Epoch, RingDigest),
+}
+
+/// The result of comparing a coordinator's ring digest with this node's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RingMatch {
+    /// The rings are equal.
+    Same,
+    /// The coordinator's ring differs from the current one, and this process was never in the coordinator's epoch.
+    Unknown,
+    /// The rings differ in the same epoch: a fork.
+    Other,
+}
+
+impl RingDigests {
+    pub(crate) fn update(&mut self, state: &State) {
+        if state.epoch != self.now.0 {
+            self.before = self.now;
+            self.now = (state.epoch, state.ring_digest());
+        }
+    }
+
+    /// The ring digest of `epoch` if that is this node's previous epoch, and otherwise the current digest.
+    pub(crate) fn of(&self, epoch: Epoch) -> RingDigest {
+        if epoch == self.before.0 { self.before.1 } else { self.now.1 }
+    }
+
+    pub(crate) fn compare(&self, epoch: Epoch, theirs: RingDigest) -> RingMatch {
+        let known = [self.now, self.before].iter().any(|(known, _)| *known == epoch);
+        match (theirs == self.of(epoch), known) {
+            (true, _) => RingMatch::Same,
+            (false, true) => RingMatch::Other,
+            (false, false) => RingMatch::Unknown,
+        }
+    }
+}
+
+impl Node {
+    /// Records that `peer` has a different ring in the same epoch.
+    pub(crate) fn record_fork(&mut self, peer: NodeId) {
+        self.stats.forks += 1;
+        self.forked.insert(peer);
+    }
+
+    /// Returns the peers that were seen with a different ring in the same epoch since the last call.
+    pub fn take_forked(&mut self) -> BTreeSet<NodeId> {
+        core::mem::take(&mut self.forked)
+    }
+
+    /// Creates a quorum read of `key` from its current owners.
+    pub(crate) fn read_op(&self, key: Key, (quorum, zones_min): (Option<u8>, Option<u8>)) -> Result<ReadOp, OpError> {
+        let policy = self.keyspace(key.keyspace)?.policy();
+        let (owners, needed, spread) = self.readers(self.place_of(&key), (quorum, zones_min))?;
+        Ok(ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(quorum))
+    }
+
+    /// The owners that serve reads of a partition, in order of preference, with the read quorum and the zone
+    /// requirement.
+    pub(crate) fn readers(
+        &self,
+        (keyspace, partition): (KeyspaceId, PartitionId),
+        (quorum, zones_min): (Option<u8>, Option<u8>),
+    ) -> Result<(Vec<NodeId>, u8, Spread), OpError> {
+        let me = self.me;
+        let assigned = self.state.owners_of(partition, keyspace);
+        let owners = assigned.read;
+        let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
+        // This node goes first, so the full record comes from the local store. Reachable owners follow, in rotation.
+        let mut others: Vec<NodeId> = owners.iter().copied().filter(|o| *o != me).collect();
+        let rotation = self.serial.last() as usize % others.len().max(1);
+        others.rotate_left(rotation);
+        others.sort_by_key(|o| (!self.is_linked(*o), !self.is_alive(*o)));
+        if owners.contains(&me) {
+            others.insert(0, me);
+        }
+        let (spread, _) = self.spread(&others, &[], zones_min)?;
+        Ok((others, needed, spread))
+    }
+
+    /// Restarts a read with the current owners. It gets a new tag, so answers to the earlier attempt are ignored.
+    pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
+        let ((quorum, zones_min), (began_us, _), includes_deletes) =
+            (op.requirements(), op.begun(), op.includes_deletes());
+        let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
+        match self.read_op(op.key.clone(), (quorum, Some(zones_min))).map(|op| op.at_least(timestamp_min)) {
+            Ok(op) => {
+                let Some(Op { waiter, deadline, .. }) = self.remove_op(tag) else { return };
+                let kind = Kind::Read(op.began((began_us, self.state.epoch)).with_deletes(includes_deletes));
+                self.begin_read(step, Op { waiter, deadline, bytes: 0, kind });
+            }
+            Err(error) => self.finish(step, tag, Err(error)),
+        }
+    }
+
+    /// Restarts an operation with the current owners, after this node has reached the epoch that it waited for.
+    pub(crate) fn restart_op(&mut self, step: &mut Step<'_>, tag: Tag) {
+        match self.ops.get(&tag).map(|op| &op.kind) {
+            Some(Kind::Write { .. }) => self.retimestamp(step, tag, Hlc::ZERO),
+            Some(Kind::Read(_)) => self.reread(step, tag),
+            Some(Kind::List(_)) => self.relist(step, tag),
+            _ => {}
+        }
+    }
+
+    /// Whether the operation's owners have changed since it started, or may have changed in between.
+    pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
+        let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        match self.ops.get(&tag).map(|op| &op.kind) {
+            Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
+            // A read that is resent on a new link carries the current epoch, but still counts its old quorum.
+            Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
+            Some(Kind::List(op)) => {
+                let span = &op.listing().span;
+                !self.accepts_epoch(op.begun().1)
+                    || !op.is_for(self.state.owners_of(span.partition, span.keyspace).read)
+            }
+            _ => false,
+        }
+    }
+
+    /// The replicas for a write of `key` in the current ring. For a sloppy write this includes the fallback nodes.
+    pub(crate) fn replica_set(
+        &self,
+        key: &Key,
+        sloppy: bool,
+        (quorum, zones_min): (Option<u8>, Option<u8>),
+    ) -> Result<ReplicaSet, OpError> {
+        self.keyspace(key.keyspace)?;
+        let assigned = self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        let replicas = ReplicaSet::of(assigned, quorum);
+        let fallbacks = if sloppy { self.fallback_nodes(&replicas.owners) } else { Vec::new() };
+        let (spread, zones) = self.spread(&replicas.owners, &fallbacks, zones_min)?;
+        Ok(ReplicaSet { spread, fallbacks: fallbacks.into_iter().zip(zones).collect(), ..replicas })
+    }
+}

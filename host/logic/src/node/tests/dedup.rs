@@ -1,0 +1,212 @@
+//! Tests of deduplication: before an owner applies a retried operation on a data type, it asks the other owners.
+
+use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
+use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, State};
+use crate::index::receipt::{KEPT_MS, ReceiptId};
+use crate::model::id::{Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{ApplyAction, Job, Outcome};
+use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::testing::{TALLIES, done, formed, key, version};
+
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+const N4: NodeId = NodeId(4);
+
+fn tally() -> Key {
+    Key { keyspace: TALLIES, ..key("tally") }
+}
+
+fn add(retried: bool) -> Request {
+    let operation = Operation::Apply { key: tally(), operation: "a".into() };
+    Request { request_id: Some(7), retried, ..Request::new(operation) }
+}
+
+fn id() -> ReceiptId {
+    ReceiptId::of(7, &tally(), b"a")
+}
+
+fn solo() -> Solo {
+    Solo::member(1, &formed(3, (3, 2, 2)))
+}
+
+/// The receivers, the tag and the claim of the deduplication requests among the effects.
+fn asked(effects: &[Effect]) -> (Vec<NodeId>, Tag, Hlc) {
+    let dedup = |(to, message)| match message {
+        Message::Dedup { tag, id: asked, claim, .. } if asked == id() => Some((to, tag, claim)),
+        _ => None,
+    };
+    let asked: Vec<_> = sends(effects).into_iter().filter_map(dedup).collect();
+    (asked.iter().map(|(to, ..)| *to).collect(), asked[0].1, asked[0].2)
+}
+
+fn none() -> WriteOutcome {
+    WriteOutcome::DedupAnswer(None)
+}
+
+/// Answers the quorum read of an operation, and returns the action of the resulting local write.
+fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<ApplyAction> {
+    let job =
+        effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    let mut out = solo.feed(done(job, Outcome::Found(ReadOutcome::Record(held.clone()))));
+    let peer = sends(effects).into_iter().find(|(_, message)| matches!(message, Message::Read { .. })).unwrap().0;
+    out.extend(solo.found(peer, tag(effects), ReadOutcome::Record(held.clone())));
+    out.iter().find_map(|e| {
+        if let Effect::Disk(Job::Write(job)) = e { job.apply.as_ref().map(|a| a.action.clone()) } else { None }
+    })
+}
+
+#[test]
+fn a_first_attempt_is_applied_without_deduplication() {
+    let mut solo = solo();
+    let out = solo.submit(add(false));
+    assert_eq!(applied(&mut solo, &out, &Record::default()), Some(ApplyAction::Operate("a".into())));
+}
+
+#[test]
+fn a_retry_is_applied_when_no_owner_has_applied_it() {
+    let mut solo = solo();
+    let out = solo.submit(add(true));
+    let (to, tag, _) = asked(&out);
+    assert_eq!(to, [N2, N3]);
+    assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
+    assert_eq!(solo.written(N2, tag, none()), []);
+    // Node 3 was busy, or its answer was lost.
+    let again = solo.after(150);
+    assert_eq!(asked(&again).0, [N3]);
+    let out = solo.written(N3, tag, none());
+    assert_eq!(applied(&mut solo, &out, &Record::default()), Some(ApplyAction::Operate("a".into())));
+}
+
+#[test]
+fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
+    let mut solo = solo();
+    let out = solo.submit(add(true));
+    let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
+    let dot = theirs.versions()[0].dot;
+    let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
+    // The owners in the following quorum read may not have the operation.
+    let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
+    let peer = sends(&out)[0].0;
+    let out = solo.found(peer, tag(&out), ReadOutcome::Record(Record::default()));
+    let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
+        panic!("{out:?}")
+    };
+    let apply = job.apply.as_ref().unwrap();
+    assert_eq!(
+        (&apply.action, &apply.seen[..], job.superseded.covers(dot)),
+        (&ApplyAction::Rewrite(dot), theirs.versions(), true)
+    );
+    let (state, superseded) = ("3/1/40 a".into(), theirs.context());
+    let out = solo
+        .feed(done(job.job, Outcome::Written(WriteOutcome::Applied { counter: 50, state, superseded, reply: None })));
+    let out = solo.written(N2, tag(&out), WriteOutcome::Stored);
+    assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "{out:?}");
+}
+
+#[test]
+fn a_retry_is_not_applied_while_an_owner_is_silent_and_the_error_names_it() {
+    let mut solo = solo();
+    let out = solo.submit(Request { deadline_ms: Some(1_000), ..add(true) });
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    solo.written(N2, asked(&out).1, none());
+    let out = solo.after(1_001);
+    let error = OpError::EarlierAttempt { silent: vec![N3] };
+    assert_eq!(reply(&out), Some(Err(error.clone())));
+    assert!(error.to_string().contains("n3") && error.to_string().contains("same request id"), "{error}");
+    assert!(solo.is_idle());
+}
+
+#[test]
+fn a_first_attempt_ends_when_a_retry_on_another_node_claims_it() {
+    let mut solo = solo();
+    let first = solo.submit(add(false));
+    let claim = Hlc::from_ms(solo.now.wall_ms);
+    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim });
+    let job = own_write(&out).0;
+    let answer = solo.feed(done(job, Outcome::Written(none())));
+    assert!(matches!(
+        &sends(&answer)[..],
+        [(N2, Message::Written { tag: Tag(5), outcome: WriteOutcome::DedupAnswer(None) })]
+    ));
+    assert_eq!(applied(&mut solo, &first, &Record::default()), None);
+    assert!(solo.is_idle());
+    // From here on the request counts as a retry, even if the client does not mark it as one.
+    assert_eq!(asked(&solo.submit(add(false))).0, [N2, N3]);
+}
+
+#[test]
+fn only_the_latest_of_concurrent_retries_may_be_applied() {
+    let mut solo = solo();
+    let out = solo.submit(add(true));
+    let (_, tag, claim) = asked(&out);
+    let later = Hlc(claim.0 + 5);
+    let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim: later });
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "a receipt lookup: {out:?}");
+    let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
+    let refusal = WriteOutcome::StaleTimestamp { latest: later };
+    assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
+    // Another owner refuses this node's claim too, so this node retries with a later claim.
+    let out = solo.written(N2, tag, refusal);
+    assert!(asked(&out).2 > later);
+}
+
+/// A cluster state in which n4 has joined, and was declared dead `at_ms` after the start of the test.
+fn removed(at_ms: i64) -> State {
+    let mut state = formed(3, (3, 2, 2));
+    let at = |name: &str| format!("n4.test:{name}");
+    let open = Entry::Open {
+        node: N4,
+        directory: 4,
+        boot_id: 4,
+        addresses: Addresses { client: at("1"), peer: at("2"), http: at("3") },
+        zone: String::new(),
+        weight: 100,
+        boot_ids: BootIds::default(),
+    };
+    let leave = Entry::Change { request: ChangeRequest::Leave { node: N4, dead: true }, seen: None };
+    let at_ms = START_MS.saturating_add_signed(at_ms);
+    let later = Entry::Advance.signed("n1", at_ms + 3_000_000);
+    for entry in [open, leave.signed("ada", at_ms), later.clone(), later] {
+        state.apply(&entry).unwrap();
+    }
+    assert!(state.removed.contains_key(&N4));
+    state
+}
+
+/// Retries an operation whose request id was created `made_ms` after the start. No member has a receipt. Returns the
+/// error, or `None` if the retry proceeds.
+fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
+    let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
+    let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });
+    solo.feed(done(own_write(&out).0, Outcome::Written(none())));
+    let tag_of = |(_, message)| if let Message::Dedup { tag, .. } = message { Some(tag) } else { None };
+    let tag = sends(&out).into_iter().find_map(tag_of).unwrap();
+    let out: Vec<_> = [N2, N3].into_iter().flat_map(|node| solo.written(node, tag, none())).collect();
+    let proceeds = out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Read(_))));
+    let end = reply(&solo.after(1_001));
+    if proceeds { None } else { end.and_then(Result::err) }
+}
+
+#[test]
+fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
+    let unknown = OpError::EarlierAttempt { silent: vec![N4] };
+    let mut solo = solo();
+    solo.after(5_000);
+    solo.set_state(&removed(5_000));
+    assert_eq!(retry(&mut solo, 4_900), Some(unknown.clone()));
+    assert_eq!(retry(&mut solo, 6_100), None);
+    solo.after(KEPT_MS);
+    assert_eq!(retry(&mut solo, 4_900 + KEPT_MS), None);
+    for (left_ms, error) in [(-60_000, Some(unknown)), (-700_000, None)] {
+        let mut restarted = Solo::member(1, &removed(left_ms));
+        assert_eq!(retry(&mut restarted, 0), error, "{left_ms}");
+    }
+}

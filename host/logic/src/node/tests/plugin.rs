@@ -1,0 +1,254 @@
+//! Tests of operations and views on data types.
+
+use super::solo::{Solo, own_read, own_write, reply, sends, tag};
+use crate::model::context::Context;
+use crate::model::id::{Incarnation, Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::port::TypeError;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Effect, Input};
+use crate::protocol::job::{ApplyAction, Job, Outcome, PluginInput, PluginOutput, WriteJob};
+use crate::protocol::message::{Message, ReadOutcome, Refused, WriteOutcome};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::testing::{TALLIES, done, formed, key, non_owner, version};
+use bytes::Bytes;
+
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+fn tally() -> Key {
+    Key { keyspace: TALLIES, ..key("tally") }
+}
+
+fn apply(text: &'static str) -> Request {
+    Request { request_id: Some(7), ..Request::new(Operation::Apply { key: tally(), operation: text.into() }) }
+}
+
+fn view() -> Request {
+    Request::new(Operation::View { key: tally(), query: Bytes::new() })
+}
+
+fn solo() -> Solo {
+    Solo::member(1, &formed(3, (3, 2, 2)))
+}
+
+fn theirs() -> Record {
+    Record::of(version(2, 7, Hlc(9), Some("2/2/7 x")))
+}
+
+/// Answers the initial quorum read. The local store has no record, and another owner has one.
+fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
+    let job =
+        effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
+    solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
+    let (to, message) = sends(effects).remove(0);
+    let Message::Read { tag, .. } = message else { panic!("{message:?}") };
+    solo.found(to, tag, ReadOutcome::Record(theirs()))
+}
+
+fn applied(counter: u64) -> WriteOutcome {
+    WriteOutcome::Applied { counter, state: "2/2/7 x\n1/1/40 a".into(), superseded: theirs().context(), reply: None }
+}
+
+fn writes(effects: &[Effect]) -> Vec<(NodeId, Bytes, Context)> {
+    let write = |(to, message)| match message {
+        Message::Write { version, superseded, .. } => Some((to, version.value.unwrap(), superseded)),
+        _ => None,
+    };
+    sends(effects).into_iter().filter_map(write).collect()
+}
+
+#[test]
+fn an_operation_starts_from_a_quorum_read_and_its_result_is_replicated() {
+    let mut solo = solo();
+    let out = solo.submit(apply("a"));
+    let out = read(&mut solo, &out);
+    let Some(Effect::Disk(Job::Write(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Write(_)))) else {
+        panic!("{out:?}")
+    };
+    assert_eq!(
+        (job.superseded.clone(), job.apply.as_ref().unwrap().seen.clone()),
+        (theirs().context(), theirs().into_versions())
+    );
+    assert!(writes(&out).is_empty(), "no replication before the local store has applied it");
+    let out = solo.feed(done(job.job, Outcome::Written(applied(40))));
+    let mut sent = writes(&out);
+    sent.sort_by_key(|(to, ..)| *to);
+    let state = Bytes::from("2/2/7 x\n1/1/40 a");
+    assert_eq!(sent, [N2, N3].map(|to| (to, state.clone(), theirs().context())));
+    let out = solo.written(N3, tag(&out), WriteOutcome::Stored);
+    assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "{out:?}");
+    let out = solo.submit(apply("a"));
+    let out = read(&mut solo, &out);
+    assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "a retry gets the same reply: {out:?}");
+}
+
+#[test]
+fn an_error_of_the_data_type_is_returned_and_a_retry_runs_again() {
+    let mut solo = solo();
+    for error in [TypeError::Refused("no".into()), TypeError::Failed("trap".into())] {
+        let out = solo.submit(apply("a"));
+        let out = read(&mut solo, &out);
+        let job = own_write(&out).0;
+        let out = solo.feed(done(job, Outcome::Written(WriteOutcome::NotApplied(error.clone()))));
+        assert_eq!(reply(&out), Some(Err(OpError::Type { error })));
+    }
+    let out = solo.submit(apply("a"));
+    let out = read(&mut solo, &out);
+    let done = |e: &Effect| matches!(e, Effect::Disk(Job::Write(job)) if matches!(job.apply.as_ref().unwrap().action, ApplyAction::Operate(_)));
+    assert!(out.iter().any(done), "no earlier attempt was applied: {out:?}");
+}
+
+#[test]
+fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
+    let mut solo = solo();
+    let out = solo.submit(Request { deadline_ms: Some(100), ..apply("a") });
+    let out = read(&mut solo, &out);
+    let job = own_write(&out).0;
+    solo.feed(done(job, Outcome::Written(applied(40))));
+    let out = solo.after(200);
+    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "{out:?}");
+    for refused in [Refused::Busy, Refused::DamagedRecord] {
+        let out = solo.submit(apply("a"));
+        let out = read(&mut solo, &out);
+        let action = |e: &Effect| {
+            if let Effect::Disk(Job::Write(job)) = e { job.apply.as_ref().map(|a| a.action.clone()) } else { None }
+        };
+        let Some(ApplyAction::Rewrite(dot)) = out.iter().find_map(action) else { panic!("{out:?}") };
+        assert_eq!(dot.counter, 40);
+        // The error must not send the client to another node, because the operation was already applied.
+        let job = own_write(&out).0;
+        let out = solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))));
+        assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
+    }
+    let out = solo.submit(apply("a"));
+    let out = read(&mut solo, &out);
+    let outcome = WriteOutcome::NotApplied(TypeError::Failed("trap".into()));
+    let out = solo.feed(done(own_write(&out).0, Outcome::Written(outcome)));
+    assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
+    // If this node cannot coordinate the retry, the error must still report an unknown outcome.
+    let out = solo.submit(apply("a"));
+    solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
+    let clock = Hlc::from_ms(solo.now.wall_ms + 900).into();
+    for from in [N2, N3] {
+        solo.feed(Input::Clock { from, clock });
+    }
+    let message = Message::Found { tag: tag(&out), outcome: ReadOutcome::Record(theirs()) };
+    let out = solo.feed(Input::Peer { from: sends(&out)[0].0, clock, message });
+    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { write: true, .. }))), "{out:?}");
+    solo.submit(view());
+    solo.node.limits.operations_max = 1;
+    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { write: true, .. })));
+    let new = Request { request_id: Some(8), ..apply("a") };
+    assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "a new request id has no earlier attempt");
+}
+
+#[test]
+fn a_non_owner_forwards_a_retry_only_to_the_owner_of_the_first_attempt() {
+    let state = formed(5, (3, 2, 2));
+    let mut solo = Solo::member(non_owner(&state, &tally()).0, &state);
+    let out = solo.submit(Request { deadline_ms: Some(100), ..apply("a") });
+    let (owner, message) = sends(&out).remove(0);
+    let known = state.members[&owner].incarnation;
+    assert!(matches!(message, Message::Forward { incarnation, .. } if incarnation == known), "{message:?}");
+    let out = solo.after(200);
+    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))));
+    let out = solo.submit(apply("a"));
+    assert_eq!(sends(&out)[0].0, owner);
+    let refused = "it does not own the partition".into();
+    let out = solo.receive(owner, Message::Forwarded { tag: tag(&out), reply: Err(OpError::NoDot { refused }) });
+    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "it may have been applied: {out:?}");
+    solo.link(owner, false);
+    assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { .. })), "no other owner is tried");
+}
+
+#[test]
+fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
+    let mut solo = solo();
+    let forward = |incarnation| Message::Forward {
+        tag: crate::protocol::message::Tag(5),
+        request: apply("a"),
+        remaining_ms: 50,
+        incarnation: Incarnation(incarnation),
+    };
+    let out = solo.receive(N2, forward(9));
+    let answers = sends(&out);
+    assert!(matches!(&answers[..], [(N2, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{out:?}");
+    assert!(solo.receive(N2, forward(1)).iter().any(|e| matches!(e, Effect::Disk(Job::Read(_)))));
+}
+
+#[test]
+fn the_data_type_answers_a_view_from_all_states_of_a_quorum() {
+    let mut solo = solo();
+    let out = solo.submit(view());
+    let out = read(&mut solo, &out);
+    let Some(Effect::Disk(Job::Plugin(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Plugin(_)))) else {
+        panic!("{out:?}")
+    };
+    let (states, text) = (vec!["2/2/7 x".into()], Bytes::new());
+    assert_eq!(job.input, PluginInput::View { states, text });
+    let out = solo.feed(done(job.job, Outcome::Called(PluginOutput::View(Ok("1".into())))));
+    assert_eq!(reply(&out), Some(Ok(Answer::Viewed { answer: Some("1".into()) })));
+    let out = solo.submit(view());
+    let out = read(&mut solo, &out);
+    let Some(Effect::Disk(Job::Plugin(job))) = out.iter().find(|e| matches!(e, Effect::Disk(Job::Plugin(_)))) else {
+        panic!("{out:?}")
+    };
+    let out =
+        solo.feed(done(job.job, Outcome::Called(PluginOutput::View(Err(TypeError::NoSpace("no memory".into()))))));
+    assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
+    let out = solo.submit(Request { deadline_ms: Some(100), ..view() });
+    read(&mut solo, &out);
+    let out = solo.after(200);
+    assert!(
+        matches!(reply(&out), Some(Err(OpError::Type { error: TypeError::Failed(_) }))),
+        "the plugin times out: {out:?}"
+    );
+}
+
+#[test]
+fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
+    let mut state = formed(3, (3, 2, 2));
+    let mut solo = Solo::member(1, &state);
+    let quarantined = Err(OpError::Type { error: TypeError::Quarantined("tally".into()) });
+    // The plugin is quarantined during the quorum read.
+    let in_flight = [solo.submit(apply("a")), solo.submit(view())];
+    state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = true;
+    solo.set_state(&state);
+    for out in in_flight {
+        let out = read(&mut solo, &out);
+        assert_eq!(reply(&out), Some(quarantined.clone()));
+        // Read repair may still write to the local store.
+        let asks = |effect: &Effect| {
+            matches!(effect, Effect::Disk(Job::Plugin(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
+        };
+        assert!(sends(&out).is_empty() && !out.iter().any(asks), "{out:?}");
+    }
+    assert_eq!([solo.refusal(apply("a")), solo.refusal(view())], [quarantined.clone(), quarantined]);
+    state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = false;
+    solo.set_state(&state);
+    let out = solo.submit(apply("a"));
+    let out = read(&mut solo, &out);
+    assert!(out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Write(_)))), "{out:?}");
+}
+
+#[test]
+fn plain_requests_and_data_type_requests_each_need_their_kind_of_keyspace() {
+    let mut solo = solo();
+    let typed = [
+        Operation::Put { key: tally(), value: Bytes::new() },
+        Operation::Get { key: tally() },
+        Operation::Delete { key: tally() },
+    ];
+    let plain = [
+        Operation::Apply { key: key("k"), operation: "a".into() },
+        Operation::View { key: key("k"), query: Bytes::new() },
+    ];
+    for (operation, hint) in typed.into_iter().map(|o| (o, "mks apply")).chain(plain.map(|o| (o, "--datatype"))) {
+        let Err(OpError::Invalid(text)) = solo.refusal(Request::new(operation)) else { panic!("it must be refused") };
+        assert!(text.contains(hint), "{text}");
+    }
+}

@@ -1,0 +1,311 @@
+//! The leader's reconciliation loop. It creates the cluster, forms the ring, maintains Raft's learners and voters,
+//! auto-accepts nodes, starts requested changes of the ring or of N, and advances the epoch.
+//!
+//! Each step compares the current state with the desired one, and makes one change. So a new leader continues where the
+//! old one stopped. Nothing is done twice, because the state machine rejects an outdated entry.
+
+use super::contact::Contact;
+use super::propose::has_majority;
+use super::shared::{Core, changed};
+use crate::os::clock::wall_ms;
+use mks_logic::cluster::access::{AccessChange, Credential};
+use mks_logic::cluster::{ACCESS_LEVEL, ChangeRequest, Entry, Member, MemberState, State};
+use mks_logic::model::id::{Epoch, NodeId};
+use openraft::{BasicNode, ChangeMembers, Membership, RaftMetrics};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+/// The longest time between two iterations of the loop.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The timeout of a change of Raft's membership.
+const CHANGE_WAIT: Duration = Duration::from_secs(5);
+/// The first and the longest pause of the exponential backoff after a failed change of Raft's membership.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After this long, a new leader knows which voters respond.
+const ANSWERS_WAIT: Duration = Duration::from_secs(2);
+/// A learner may become a voter if it lags by at most this many entries, so that it can join the next majority at once.
+const VOTER_LAG_MAX: u64 = 64;
+/// The leader forms the ring when all intended voters vote, or after this long if one of them does not catch up.
+const VOTERS_WAIT: Duration = Duration::from_secs(15);
+/// The leader forms the ring after the feature level has risen, or after this long if members run an older release.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+/// Membership change requests that are at most this far apart are combined into one change, as each change moves data.
+const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
+/// The shortest and longest time that a node that left remains a learner, so that it receives its own removal.
+const REMOVAL_WAIT_MIN: Duration = Duration::from_secs(2);
+const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Runs until it is aborted. It makes changes only while this node is the leader.
+pub(super) async fn run(core: Arc<Core>) {
+    let mut state = core.state.clone();
+    let begin = Instant::now();
+    let (epoch, asked) = ((Epoch(0), begin), (0, begin));
+    let mut seen = Observed {
+        epoch,
+        asked,
+        complete: None,
+        departed: BTreeMap::new(),
+        leads: None,
+        backoffs: Backoffs::default(),
+    };
+    let mut contact = Contact::default();
+    loop {
+        let now = Arc::clone(&state.borrow_and_update());
+        seen.update(&now);
+        if core.is_leader() {
+            if let Some(entry) = next_entry(&core, &now, &seen).await {
+                propose(&core, entry).await;
+            }
+            seen.leads.get_or_insert_with(Instant::now);
+            reconcile_members(&core, &now, &mut seen).await;
+        } else {
+            (seen.leads, seen.backoffs) = (None, Backoffs::default());
+        }
+        contact.check(&core, &now, seen.leads);
+        changed(&mut state, Instant::now() + POLL_INTERVAL).await;
+    }
+}
+
+/// The conditions that the loop waits on, each with the time when this node first observed it.
+struct Observed {
+    epoch: (Epoch, Instant),
+    /// The latest requested change ([`State::requested_changes`]).
+    asked: (u64, Instant),
+    /// When the number of members that the ring waits for was reached.
+    complete: Option<Instant>,
+    /// Nodes that have left the cluster but are still Raft learners.
+    departed: BTreeMap<u64, Instant>,
+    /// When this node became the leader.
+    leads: Option<Instant>,
+    backoffs: Backoffs,
+}
+
+impl Observed {
+    /// Whether this node has been the leader long enough to have a response from every voter that is up.
+    fn knows_who_answers(&self, voters: usize) -> bool {
+        voters == 1 || self.leads.is_some_and(|since| since.elapsed() >= ANSWERS_WAIT)
+    }
+
+    fn update(&mut self, state: &State) {
+        if self.epoch.0 != state.epoch {
+            self.epoch = (state.epoch, Instant::now());
+        }
+        if self.asked.0 != state.requested_changes {
+            self.asked = (state.requested_changes, Instant::now());
+        }
+        let complete = state.forming().is_some_and(|(joined, expected)| state.cluster != 0 && joined >= expected);
+        self.complete = complete.then(|| self.complete.unwrap_or_else(Instant::now));
+    }
+}
+
+/// The entry that is due, if any.
+async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<Entry> {
+    let options = &core.options;
+    if state.cluster == 0 {
+        let (resolver, resolver_hash) = options.resolver.clone();
+        let (partition_bits, expect) = (options.partition_bits, options.expect);
+        return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
+    }
+    if state.ring.is_none() {
+        // Once the cluster serves requests, the log must survive the loss of one node.
+        let complete = seen.complete?;
+        if !has_all_voters(core.metrics().membership_config.membership(), state) && complete.elapsed() < VOTERS_WAIT {
+            return None;
+        }
+        if state.level < options.level && complete.elapsed() < LEVEL_WAIT {
+            return None;
+        }
+        if options.users && state.access.revision == 0 {
+            let entry = Entry::Access { author: Credential::Root, change: Box::new(AccessChange::Initialize) };
+            return (state.level >= ACCESS_LEVEL).then_some(entry);
+        }
+        let state = Arc::clone(state);
+        return tokio::task::spawn_blocking(move || state.form_entry()).await.ok()?;
+    }
+    let joining = state.members.iter().find(|(_, member)| member.state == MemberState::Joining);
+    if let Some((&node, _)) = joining.filter(|_| options.auto_accept) {
+        return Some(Entry::Change { request: ChangeRequest::Accept { node }, seen: None });
+    }
+    if state.has_due() && seen.asked.1.elapsed() >= CHANGE_DEBOUNCE {
+        let state = Arc::clone(state);
+        return tokio::task::spawn_blocking(move || state.due()).await.ok()?;
+    }
+    (seen.epoch.1.elapsed() >= options.epoch_period).then_some(Entry::Advance)
+}
+
+async fn propose(core: &Core, entry: Entry) {
+    let what = match &entry {
+        Entry::Found { .. } => "creating the cluster",
+        Entry::Access { .. } => "turning on access control",
+        Entry::Form { .. } => "forming the ring",
+        Entry::Change { .. } => "accepting a node that has joined",
+        Entry::Begin { .. } => "starting to move partitions",
+        Entry::BeginCopies { .. } => "starting to change the number of copies",
+        _ => "advancing the epoch",
+    };
+    match core.write(entry.signed(core.options.node.to_string(), wall_ms())).await {
+        Ok((Ok(_), _)) => info!(epoch = core.state.borrow().epoch.0, "{what}: done"),
+        Ok((Err(refusal), _)) => warn!("{what}: refused: {refusal}"),
+        Err(_) => warn!("{what}: not confirmed yet, trying again"),
+    }
+}
+
+/// Makes the next change of Raft's membership: adds a member as a learner, changes the voters, or removes nodes that
+/// left.
+async fn reconcile_members(core: &Core, state: &State, seen: &mut Observed) {
+    let metrics = core.metrics();
+    let change = next_change(core, &metrics, state, seen);
+    let Some((change, what)) = change.filter(|(_, what)| seen.backoffs.is_due(what, Instant::now())) else { return };
+    let changed = match timeout(CHANGE_WAIT, core.raft.change_membership(change, true)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("no majority confirmed it in time".to_owned()),
+    };
+    seen.backoffs.record(what, changed, Instant::now());
+}
+
+/// The next change of Raft's membership, with a description for the log. `None` if there is none, or no majority to
+/// commit it.
+fn next_change(
+    core: &Core,
+    metrics: &RaftMetrics<u64, BasicNode>,
+    state: &State,
+    seen: &mut Observed,
+) -> Option<(ChangeMembers<u64, BasicNode>, String)> {
+    if !has_majority(metrics) {
+        return None;
+    }
+    let membership = metrics.membership_config.membership();
+    let left_out = |(node, _): &(&NodeId, &Member)| membership.get_node(&node.0).is_none();
+    // A node that is being admitted is about to be added as a learner by the admission itself.
+    let none_joins = core.admissions.try_lock().is_ok();
+    if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
+        let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
+        return Some((ChangeMembers::AddNodes(learner), format!("{node} follows the epoch log")));
+    }
+    let voters = match &membership.get_joint_config()[..] {
+        [voting] if seen.knows_who_answers(voting.len()) => {
+            let last = metrics.last_log_index.unwrap_or(0);
+            let follows = |node: NodeId| matched(metrics, node.0).is_some_and(|log| log + VOTER_LAG_MAX >= last);
+            let answers = |node: NodeId| node == core.options.node || core.last_contact.is_recent(node);
+            let voting = voting.iter().copied().map(NodeId).collect();
+            let voters = state.next_voters(&voting, follows, answers);
+            voters.map(|voters| voters.into_iter().map(|node| node.0).collect::<BTreeSet<u64>>())
+        }
+        [_] => None,
+        // First complete a joint configuration that a previous leader left behind.
+        [.., next] => Some(next.clone()),
+        [] => None,
+    };
+    if let Some(voters) = voters {
+        let what = format!("the voters of the epoch log are {voters:?}");
+        return Some((ChangeMembers::ReplaceAllVoters(voters), what));
+    }
+    let gone = departed(metrics, state, seen);
+    let what = format!("nodes that left no longer follow the epoch log: {gone:?}");
+    (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), what))
+}
+
+/// The exponential backoff of each failed membership change, by its description. Only the first failure is logged.
+#[derive(Default)]
+struct Backoffs(BTreeMap<String, (Instant, Duration)>);
+
+impl Backoffs {
+    fn is_due(&self, what: &str, now: Instant) -> bool {
+        self.0.get(what).is_none_or(|(next, _)| now >= *next)
+    }
+
+    fn record(&mut self, what: String, changed: Result<(), String>, now: Instant) {
+        let Err(error) = changed else {
+            info!("{what}");
+            return self.0.clear();
+        };
+        let pause = self.0.get(&what).map_or(RETRY_PAUSE, |(_, pause)| (*pause * 2).min(RETRY_PAUSE_MAX));
+        if self.0.insert(what.clone(), (now + pause, pause)).is_none() {
+            warn!(%error, "not done yet, trying again: {what}");
+        }
+    }
+}
+
+/// The index of the last entry that `node` is known to have replicated.
+fn matched(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
+    metrics.replication.as_ref()?.get(&node).copied().flatten().map(|matched| matched.index)
+}
+
+/// The learners that have left the cluster and can be removed: they have replicated their removal, or the wait has
+/// timed out.
+fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Observed) -> BTreeSet<u64> {
+    let membership = metrics.membership_config.membership();
+    let left = |node: &u64| state.removed.contains_key(&NodeId(*node));
+    let left: BTreeSet<u64> = membership.learner_ids().filter(left).collect();
+    seen.departed.retain(|node, _| left.contains(node));
+    let caught_up = |node: u64| matched(metrics, node) >= metrics.last_log_index;
+    let is_due = |node: &u64| {
+        let since = seen.departed.entry(*node).or_insert_with(Instant::now).elapsed();
+        since >= REMOVAL_WAIT_MAX || (since >= REMOVAL_WAIT_MIN && caught_up(*node))
+    };
+    left.into_iter().filter(is_due).collect()
+}
+
+/// Whether Raft's voters are the intended ones, assuming that all members are caught up and reachable.
+fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
+    let [voting] = &membership.get_joint_config()[..] else { return false };
+    let voting = voting.iter().copied().map(NodeId).collect();
+    state.voters(&voting, |_| true, |_| true) == voting
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(zones: &[&str]) -> State {
+        let member = |zone: &&str| Member {
+            directory: 1,
+            boot_id: 1,
+            incarnation: mks_logic::model::id::Incarnation(1),
+            addresses: mks_logic::cluster::Addresses::default(),
+            zone: (*zone).to_owned(),
+            weight: 100,
+            state: mks_logic::cluster::MemberState::Up,
+        };
+        let members = zones.iter().zip(1..).map(|(zone, id)| (NodeId(id), member(zone))).collect();
+        State { members, ..State::default() }
+    }
+
+    fn membership(configs: &[&[u64]], all: u64) -> Membership<u64, BasicNode> {
+        let configs = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
+        Membership::new(configs, (1..=all).map(|id| (id, BasicNode::new(""))).collect::<BTreeMap<_, _>>())
+    }
+
+    #[test]
+    fn the_ring_waits_until_all_expected_members_vote() {
+        let state = state(&["", "", ""]);
+        for (configs, expected) in
+            [(&[&[1][..]][..], false), (&[&[1, 2]], false), (&[&[1], &[1, 2, 3]], false), (&[&[1, 2, 3]], true)]
+        {
+            assert_eq!(has_all_voters(&membership(configs, 3), &state), expected, "{configs:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_change_is_retried_with_exponential_backoff() {
+        let (mut backoffs, mut now) = (Backoffs::default(), Instant::now());
+        let mut pauses = Vec::new();
+        for _ in 0..8 {
+            backoffs.record("a".to_owned(), Err("no majority".to_owned()), now);
+            let refused = now;
+            while !backoffs.is_due("a", now) {
+                now += RETRY_PAUSE / 4;
+            }
+            assert!(backoffs.is_due("b", refused), "another change need not wait");
+            pauses.push(now - refused);
+        }
+        assert!(pauses.is_sorted() && pauses[0] == RETRY_PAUSE && pauses[7] == RETRY_PAUSE_MAX, "{pauses:?}");
+        backoffs.record("b".to_owned(), Ok(()), now);
+        assert!(backoffs.is_due("a", now), "a successful change resets all backoffs");
+    }
+}

@@ -1,0 +1,128 @@
+//! Resolves the members' gossip addresses with DNS. Background tasks repeat each lookup periodically, because a member
+//! may restart at another IP address under the same name.
+
+use mks_logic::model::id::NodeId;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// The pause after a failed lookup.
+const RETRY: Duration = Duration::from_secs(5);
+/// The capacity of the queue of lookup results. The lookup tasks wait while it is full.
+const ANSWERS_MAX: usize = 64;
+
+/// The last resolved gossip address of each member.
+#[derive(Debug)]
+pub(crate) struct AddressBook {
+    /// Whether the gossip socket is an IPv6 socket.
+    is_ipv6: bool,
+    /// The time between two lookups of one name.
+    period: Duration,
+    known: BTreeMap<NodeId, SocketAddr>,
+    /// One lookup task for each member. Removing the entry aborts the task.
+    lookups: BTreeMap<NodeId, JoinSet<()>>,
+    answers: mpsc::Receiver<(NodeId, SocketAddr)>,
+    answer: mpsc::Sender<(NodeId, SocketAddr)>,
+}
+
+impl AddressBook {
+    /// Creates an empty address book for an IPv6 or IPv4 socket.
+    pub(crate) fn new(is_ipv6: bool, period: Duration) -> Self {
+        let (answer, answers) = mpsc::channel(ANSWERS_MAX);
+        Self { is_ipv6, period, known: BTreeMap::new(), lookups: BTreeMap::new(), answers, answer }
+    }
+
+    /// The last resolved address of `node`.
+    pub(crate) fn get(&self, node: NodeId) -> Option<SocketAddr> {
+        self.known.get(&node).copied()
+    }
+
+    /// Starts to resolve `name` (`host:port`) periodically for `node`. The previous address stays until a lookup
+    /// succeeds.
+    pub(crate) fn look_up(&mut self, node: NodeId, name: String) {
+        let (is_ipv6, period, answer) = (self.is_ipv6, self.period, self.answer.clone());
+        let mut lookup = JoinSet::new();
+        lookup.spawn(async move {
+            loop {
+                let all: Vec<_> = tokio::net::lookup_host(&name).await.map(Iterator::collect).unwrap_or_default();
+                let Some(address) = choose(&all, is_ipv6) else {
+                    sleep(RETRY).await;
+                    continue;
+                };
+                if answer.send((node, address)).await.is_err() {
+                    return;
+                }
+                sleep(period).await;
+            }
+        });
+        self.lookups.insert(node, lookup);
+    }
+
+    /// Waits for the next lookup result and stores it. Cancel safe.
+    pub(crate) async fn update(&mut self) {
+        if let Some((node, address)) = self.answers.recv().await
+            && self.lookups.contains_key(&node)
+        {
+            self.known.insert(node, address);
+        }
+    }
+
+    /// Removes all nodes that are not members, and stops their lookups.
+    pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.known.retain(|node, _| is_member(*node));
+        self.lookups.retain(|node, _| is_member(*node));
+    }
+}
+
+/// Picks the first address of the socket's own family, or else the first address.
+fn choose(all: &[SocketAddr], is_ipv6: bool) -> Option<SocketAddr> {
+    all.iter().find(|address| address.is_ipv6() == is_ipv6).or(all.first()).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    /// Far longer than any of these tests takes. It only turns a hang into a failure.
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    fn at(port: u16) -> Option<SocketAddr> {
+        Some(SocketAddr::from(([127, 0, 0, 1], port)))
+    }
+
+    #[test]
+    fn an_address_of_the_sockets_own_family_is_chosen() {
+        let (old, new) = (at(1).unwrap(), SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 1)));
+        for all in [[old, new], [new, old]] {
+            assert_eq!((choose(&all, false), choose(&all, true)), (Some(old), Some(new)));
+        }
+        assert_eq!((choose(&[old], true), choose(&[], true)), (Some(old), None));
+    }
+
+    #[tokio::test]
+    async fn a_member_is_looked_up_again_and_forgotten_when_it_leaves() {
+        let mut book = AddressBook::new(false, Duration::from_millis(1));
+        book.look_up(NodeId(2), "127.0.0.1:1".to_owned());
+        for _ in 0..3 {
+            timeout(TIMEOUT, book.update()).await.expect("the lookup is repeated");
+        }
+        assert_eq!(book.get(NodeId(2)), at(1));
+
+        book.look_up(NodeId(2), "127.0.0.1:2".to_owned());
+        let moved = async {
+            while book.get(NodeId(2)) != at(2) {
+                book.update().await;
+            }
+        };
+        timeout(TIMEOUT, moved).await.expect("the new address replaces the old one");
+
+        book.retain(|node| node != NodeId(2));
+        // Results that the task queued before it was aborted are ignored.
+        while timeout(Duration::from_millis(50), book.update()).await.is_ok() {}
+        assert_eq!(book.get(NodeId(2)), None);
+    }
+}

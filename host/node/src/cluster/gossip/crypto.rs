@@ -1,0 +1,530 @@
+//! Authenticated encryption (XChaCha20-Poly1305) and replay protection for gossip datagrams.
+//!
+//! ```text
+//! version 1 | cluster 8 | sender 8 | incarnation 8 | prefix 16 | sequence 8 | encrypted payload | tag 16
+//!                                                   `------ nonce -------'
+//! ```
+//! The header is plaintext, and the tag authenticates both header and payload. Numbers are big-endian.
+//!
+//! - Nonces never repeat: each process draws a random prefix, and counts the sequence number up.
+//! - A receiver accepts each sequence number once. A datagram can still be replayed to another node, or after the
+//!   receiver has restarted. The membership protocol drops it then, because the payload names the receiver's
+//!   incarnation.
+
+use crate::format::keys::ClusterKeys;
+use chacha20poly1305::aead::{AeadInOut, KeyInit};
+use chacha20poly1305::{Key, Tag, XChaCha20Poly1305, XNonce};
+use mks_logic::cluster::gossip;
+use mks_logic::model::id::{Incarnation, NodeId};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The size limit of an encrypted datagram. It fits into one Ethernet frame, with a margin for tunnel headers.
+pub const ENCRYPTED_BYTES_MAX: usize = 1_400;
+
+/// A sequence number this far or further behind the highest one is treated as a replay.
+pub const REPLAY_WINDOW: u64 = 1_024;
+
+/// The most senders that have a replay window. Only authenticated senders get one.
+pub const SENDERS_MAX: usize = 4_096;
+
+const VERSION: u8 = 1;
+const TAG: usize = 16;
+const CLUSTER: Range<usize> = 1..9;
+const SENDER: Range<usize> = 9..17;
+const INCARNATION: Range<usize> = 17..25;
+const NONCE: Range<usize> = 25..49;
+const NONCE_PREFIX: Range<usize> = 25..41;
+const SEQUENCE: Range<usize> = 41..49;
+const HEADER: usize = NONCE.end;
+
+const _: () = assert!(HEADER + gossip::DATAGRAM_BYTES_MAX + TAG <= ENCRYPTED_BYTES_MAX);
+
+/// The key derivation context, which separates gossip from every other use of the cluster key.
+const KEY_CONTEXT: &str = "my-key-store 2026-11 gossip datagrams, format 1";
+
+/// Why a datagram was dropped.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum DropReason {
+    /// Shorter than header and tag.
+    TooShort,
+    /// Longer than [`ENCRYPTED_BYTES_MAX`].
+    TooLong,
+    /// The format version is unknown.
+    Version,
+    /// The header names another cluster.
+    OtherCluster,
+    /// The header names this node as the sender: another node uses this node's id, or the datagram was reflected.
+    OwnId,
+    /// The sender has no incarnation yet.
+    NoIncarnation,
+    /// Sent by an earlier process of the sender, or by a second process with the same incarnation.
+    Stale,
+    /// The sequence number was already accepted, or is older than the replay window.
+    Replayed,
+    /// Authentication failed: the sender has another key, or the datagram was modified.
+    Forged,
+    /// The sender is new, and [`SENDERS_MAX`] senders are already tracked.
+    Crowded,
+    /// The send call failed: the socket's buffer is full, or the address is unreachable.
+    NotSent,
+    /// The receive call failed.
+    NotReceived,
+}
+
+impl DropReason {
+    /// All reasons, for metrics.
+    pub const ALL: [Self; 12] = [
+        Self::TooShort,
+        Self::TooLong,
+        Self::Version,
+        Self::OtherCluster,
+        Self::OwnId,
+        Self::NoIncarnation,
+        Self::Stale,
+        Self::Replayed,
+        Self::Forged,
+        Self::Crowded,
+        Self::NotSent,
+        Self::NotReceived,
+    ];
+
+    /// A short stable name, for metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::TooShort => "too_short",
+            Self::TooLong => "too_long",
+            Self::Version => "version",
+            Self::OtherCluster => "other_cluster",
+            Self::OwnId => "own_id",
+            Self::NoIncarnation => "no_incarnation",
+            Self::Stale => "stale",
+            Self::Replayed => "replayed",
+            Self::Forged => "forged",
+            Self::Crowded => "crowded",
+            Self::NotSent => "not_sent",
+            Self::NotReceived => "not_received",
+        }
+    }
+}
+
+/// Creates the cipher of one cluster. Its key is derived from the cluster key and the cluster id.
+fn cipher(key: &[u8; 32], cluster: u128) -> XChaCha20Poly1305 {
+    let mut derivation = blake3::Hasher::new_derive_key(KEY_CONTEXT);
+    derivation.update(key).update(&cluster.to_be_bytes());
+    XChaCha20Poly1305::new(&Key::from(*derivation.finalize().as_bytes()))
+}
+
+/// The part of the cluster id in the plaintext header. It lets a receiver drop other clusters' datagrams without
+/// decrypting.
+fn cluster_prefix(cluster: u128) -> [u8; 8] {
+    ((cluster >> 64) as u64).to_be_bytes()
+}
+
+/// Encrypts outgoing datagrams. It owns the sequence numbers, so a process must have only one for each key.
+pub struct Encryptor {
+    cipher: XChaCha20Poly1305,
+    me: NodeId,
+    cluster: [u8; 8],
+    nonce_prefix: [u8; 16],
+    sequence: AtomicU64,
+}
+
+impl fmt::Debug for Encryptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sealer").field("me", &self.me).finish_non_exhaustive()
+    }
+}
+
+impl Encryptor {
+    /// `nonce_prefix` must be random, so that different processes never use the same nonce.
+    #[must_use]
+    pub fn new(key: &[u8; 32], me: NodeId, cluster: u128, nonce_prefix: [u8; 16]) -> Self {
+        let cluster_shown = cluster_prefix(cluster);
+        Self { cipher: cipher(key, cluster), me, cluster: cluster_shown, nonce_prefix, sequence: AtomicU64::new(0) }
+    }
+
+    /// Encrypts `data` into `out` and returns the length of the datagram.
+    ///
+    /// # Errors
+    /// [`DropReason::NoIncarnation`] for incarnation zero, or [`DropReason::TooLong`]. The content of `out` is then
+    /// undefined.
+    pub fn encrypt(
+        &self,
+        incarnation: Incarnation,
+        data: &[u8],
+        out: &mut [u8; ENCRYPTED_BYTES_MAX],
+    ) -> Result<usize, DropReason> {
+        if incarnation == Incarnation(0) {
+            return Err(DropReason::NoIncarnation);
+        }
+        let end = HEADER + data.len();
+        if end + TAG > ENCRYPTED_BYTES_MAX {
+            return Err(DropReason::TooLong);
+        }
+        // `Relaxed` is enough: the numbers only have to be unique, which `fetch_add` guarantees.
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        out[0] = VERSION;
+        out[CLUSTER].copy_from_slice(&self.cluster);
+        out[SENDER].copy_from_slice(&self.me.0.to_be_bytes());
+        out[INCARNATION].copy_from_slice(&incarnation.0.to_be_bytes());
+        out[NONCE_PREFIX].copy_from_slice(&self.nonce_prefix);
+        out[SEQUENCE].copy_from_slice(&sequence.to_be_bytes());
+        out[HEADER..end].copy_from_slice(data);
+        let (header, payload) = out.split_at_mut(HEADER);
+        let (payload, tail) = payload.split_at_mut(data.len());
+        let tag = self
+            .cipher
+            .encrypt_inout_detached(&nonce(header), header, payload.into())
+            .map_err(|_| DropReason::TooLong)?;
+        tail[..TAG].copy_from_slice(&tag);
+        Ok(end + TAG)
+    }
+}
+
+/// Authenticates and decrypts incoming datagrams, and rejects replays.
+pub struct Decryptor {
+    /// One cipher for each accepted cluster key.
+    ciphers: Vec<XChaCha20Poly1305>,
+    me: NodeId,
+    cluster: [u8; 8],
+    senders: BTreeMap<NodeId, ReplayWindow>,
+}
+
+impl fmt::Debug for Decryptor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opener").field("me", &self.me).field("senders", &self.senders.len()).finish_non_exhaustive()
+    }
+}
+
+/// The payload of a datagram, and its authenticated sender.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Decrypted<'a> {
+    pub from: NodeId,
+    pub incarnation: Incarnation,
+    pub data: &'a [u8],
+}
+
+impl Decryptor {
+    /// Accepts datagrams from nodes of `cluster` that have one of `keys`, except from `me`.
+    #[must_use]
+    pub fn new(keys: &ClusterKeys, me: NodeId, cluster: u128) -> Self {
+        let ciphers = keys.accepted().map(|key| cipher(key, cluster)).collect();
+        Self { ciphers, me, cluster: cluster_prefix(cluster), senders: BTreeMap::new() }
+    }
+
+    /// Authenticates and decrypts a datagram in place. An invalid datagram costs at most one authentication of
+    /// [`ENCRYPTED_BYTES_MAX`] bytes for each key.
+    ///
+    /// # Errors
+    /// [`DropReason`]. The replay windows are then unchanged, but `datagram` may be modified.
+    pub fn decrypt<'a>(&mut self, datagram: &'a mut [u8]) -> Result<Decrypted<'a>, DropReason> {
+        if datagram.len() < HEADER + TAG {
+            return Err(DropReason::TooShort);
+        }
+        if datagram.len() > ENCRYPTED_BYTES_MAX {
+            return Err(DropReason::TooLong);
+        }
+        let (header, ciphertext) = datagram.split_at_mut(HEADER);
+        let claim = self.precheck(header)?;
+        let (payload, tag) = ciphertext.split_at_mut(ciphertext.len() - TAG);
+        // This can't fail: the tag was split off at exactly `TAG` bytes.
+        let tag = Tag::try_from(&*tag).map_err(|_| DropReason::TooShort)?;
+        // A failed decryption leaves the payload unchanged, so the next key can be tried.
+        self.ciphers
+            .iter()
+            .find_map(|cipher| cipher.decrypt_inout_detached(&nonce(header), header, (&mut *payload).into(), &tag).ok())
+            .ok_or(DropReason::Forged)?;
+        // The header is authenticated only here, so the replay window must not be updated earlier.
+        let window = self.senders.entry(claim.from).or_insert_with(|| ReplayWindow::new(&claim));
+        if window.incarnation < claim.incarnation {
+            *window = ReplayWindow::new(&claim);
+        }
+        window.mark(claim.sequence);
+        Ok(Decrypted { from: claim.from, incarnation: claim.incarnation, data: payload })
+    }
+
+    /// Parses the header and runs all checks that need no decryption.
+    fn precheck(&self, header: &[u8]) -> Result<Claim, DropReason> {
+        if header[0] != VERSION {
+            return Err(DropReason::Version);
+        }
+        if header[CLUSTER] != self.cluster {
+            return Err(DropReason::OtherCluster);
+        }
+        let mut nonce_prefix = [0; 16];
+        nonce_prefix.copy_from_slice(&header[NONCE_PREFIX]);
+        let from = NodeId(number(&header[SENDER]));
+        let incarnation = Incarnation(number(&header[INCARNATION]));
+        let claim = Claim { from, incarnation, nonce_prefix, sequence: number(&header[SEQUENCE]) };
+        if claim.from == self.me {
+            return Err(DropReason::OwnId);
+        }
+        if claim.incarnation == Incarnation(0) {
+            return Err(DropReason::NoIncarnation);
+        }
+        match self.senders.get(&claim.from) {
+            None if self.senders.len() >= SENDERS_MAX => Err(DropReason::Crowded),
+            None => Ok(claim),
+            Some(window) => window.check(&claim).map(|()| claim),
+        }
+    }
+}
+
+/// The fields of a header that is not authenticated yet.
+struct Claim {
+    from: NodeId,
+    incarnation: Incarnation,
+    nonce_prefix: [u8; 16],
+    sequence: u64,
+}
+
+/// The accepted sequence numbers of one sender, as a bitmap that slides with the highest number.
+struct ReplayWindow {
+    incarnation: Incarnation,
+    nonce_prefix: [u8; 16],
+    highest: u64,
+    accepted: [u64; REPLAY_WINDOW as usize / 64],
+}
+
+impl ReplayWindow {
+    const fn new(claim: &Claim) -> Self {
+        let accepted = [0; REPLAY_WINDOW as usize / 64];
+        Self { incarnation: claim.incarnation, nonce_prefix: claim.nonce_prefix, highest: 0, accepted }
+    }
+
+    /// Rejects stale and replayed datagrams. The epoch log grants an incarnation to exactly one process. So a lower
+    /// incarnation is from a process that has ended, and a second nonce prefix is from one that was never admitted.
+    fn check(&self, claim: &Claim) -> Result<(), DropReason> {
+        if claim.incarnation > self.incarnation {
+            return Ok(());
+        }
+        if claim.incarnation < self.incarnation || claim.nonce_prefix != self.nonce_prefix {
+            return Err(DropReason::Stale);
+        }
+        let is_old = self.highest.saturating_sub(claim.sequence) >= REPLAY_WINDOW;
+        let (word, bit) = Self::bit_of(claim.sequence);
+        if is_old || (claim.sequence <= self.highest && self.accepted[word] & bit != 0) {
+            return Err(DropReason::Replayed);
+        }
+        Ok(())
+    }
+
+    fn mark(&mut self, sequence: u64) {
+        if sequence > self.highest {
+            if sequence - self.highest >= REPLAY_WINDOW {
+                self.accepted.fill(0);
+            } else {
+                for passed in self.highest + 1..sequence {
+                    let (word, bit) = Self::bit_of(passed);
+                    self.accepted[word] &= !bit;
+                }
+            }
+            self.highest = sequence;
+        }
+        let (word, bit) = Self::bit_of(sequence);
+        self.accepted[word] |= bit;
+    }
+
+    const fn bit_of(sequence: u64) -> (usize, u64) {
+        let slot = sequence % REPLAY_WINDOW;
+        ((slot / 64) as usize, 1 << (slot % 64))
+    }
+}
+
+fn nonce(header: &[u8]) -> XNonce {
+    let mut nonce = XNonce::default();
+    nonce.copy_from_slice(&header[NONCE]);
+    nonce
+}
+
+/// Decodes eight big-endian bytes.
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    const KEY: [u8; 32] = [7; 32];
+    const CLUSTER_ID: u128 = 0xABCD_EF01_2345_6789_0000_0000_0000_0001;
+
+    fn encryptor(node: u64, nonce_prefix: u8) -> Encryptor {
+        Encryptor::new(&KEY, NodeId(node), CLUSTER_ID, [nonce_prefix; 16])
+    }
+
+    fn decryptor() -> Decryptor {
+        Decryptor::new(&KEY.into(), NodeId(2), CLUSTER_ID)
+    }
+
+    fn encrypt(encryptor: &Encryptor, incarnation: u64, data: &[u8]) -> Vec<u8> {
+        let mut out = [0; ENCRYPTED_BYTES_MAX];
+        let len = encryptor.encrypt(Incarnation(incarnation), data, &mut out).unwrap();
+        out[..len].to_vec()
+    }
+
+    fn decrypt(decryptor: &mut Decryptor, datagram: &[u8]) -> Result<(u64, u64, Vec<u8>), DropReason> {
+        let mut datagram = datagram.to_vec();
+        decryptor
+            .decrypt(&mut datagram)
+            .map(|decrypted| (decrypted.from.0, decrypted.incarnation.0, decrypted.data.to_vec()))
+    }
+
+    #[test]
+    fn a_datagram_is_accepted_only_once() {
+        let (encryptor, mut decryptor) = (encryptor(1, 1), decryptor());
+        for data in [&b""[..], b"hello", &[3; gossip::DATAGRAM_BYTES_MAX]] {
+            let datagram = encrypt(&encryptor, 5, data);
+            assert_eq!(decrypt(&mut decryptor, &datagram), Ok((1, 5, data.to_vec())));
+            assert_eq!(decrypt(&mut decryptor, &datagram), Err(DropReason::Replayed));
+        }
+    }
+
+    #[test]
+    fn the_payload_is_not_readable_on_the_wire() {
+        let (encryptor, secret) = (encryptor(1, 1), b"a payload that must remain secret");
+        let (first, second) = (encrypt(&encryptor, 5, secret), encrypt(&encryptor, 5, secret));
+        assert!(!first.windows(8).any(|window| secret.windows(8).any(|part| part == window)));
+        assert_ne!(first[HEADER..], second[HEADER..], "equal payloads must have different ciphertexts");
+    }
+
+    #[test]
+    fn any_flipped_bit_is_detected_and_leaves_the_replay_window_unchanged() {
+        let (encryptor, mut decryptor) = (encryptor(1, 1), decryptor());
+        let datagram = encrypt(&encryptor, 5, b"hello");
+        let mut reasons = BTreeSet::new();
+        for bit in 0..datagram.len() * 8 {
+            let mut damaged = datagram.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            reasons.insert(decrypt(&mut decryptor, &damaged).unwrap_err());
+        }
+        assert!(reasons.contains(&DropReason::Forged) && reasons.contains(&DropReason::OtherCluster));
+        assert_eq!(decrypt(&mut decryptor, &datagram), Ok((1, 5, b"hello".to_vec())));
+    }
+
+    #[test]
+    fn a_truncated_datagram_is_dropped() {
+        let (encryptor, mut decryptor) = (encryptor(1, 1), decryptor());
+        let datagram = encrypt(&encryptor, 5, b"hello");
+        for len in 0..datagram.len() {
+            let expected = if len < HEADER + TAG { DropReason::TooShort } else { DropReason::Forged };
+            assert_eq!(decrypt(&mut decryptor, &datagram[..len]), Err(expected));
+        }
+        assert_eq!(decrypt(&mut decryptor, &[0; ENCRYPTED_BYTES_MAX + 1]), Err(DropReason::TooLong));
+        assert_eq!(decrypt(&mut decryptor, &[0; ENCRYPTED_BYTES_MAX]), Err(DropReason::Version));
+    }
+
+    #[test]
+    fn another_key_or_another_cluster_is_dropped() {
+        let other_key = Encryptor::new(&[8; 32], NodeId(1), CLUSTER_ID, [1; 16]);
+        let other_cluster = Encryptor::new(&KEY, NodeId(1), !CLUSTER_ID, [1; 16]);
+        let same_prefix = Encryptor::new(&KEY, NodeId(1), CLUSTER_ID + 1, [1; 16]);
+        let mut decryptor = decryptor();
+        assert_eq!(decrypt(&mut decryptor, &encrypt(&other_key, 5, b"x")), Err(DropReason::Forged));
+        assert_eq!(decrypt(&mut decryptor, &encrypt(&other_cluster, 5, b"x")), Err(DropReason::OtherCluster));
+        assert_eq!(decrypt(&mut decryptor, &encrypt(&same_prefix, 5, b"x")), Err(DropReason::Forged));
+        assert!(decryptor.senders.is_empty(), "a forged datagram must not create a replay window");
+    }
+
+    #[test]
+    fn a_datagram_with_the_receivers_own_id_is_dropped() {
+        assert_eq!(decrypt(&mut decryptor(), &encrypt(&encryptor(2, 1), 5, b"x")), Err(DropReason::OwnId));
+    }
+
+    #[test]
+    fn a_node_without_an_incarnation_cannot_gossip() {
+        let mut out = [0; ENCRYPTED_BYTES_MAX];
+        assert_eq!(encryptor(1, 1).encrypt(Incarnation(0), b"x", &mut out), Err(DropReason::NoIncarnation));
+        let mut datagram = encrypt(&encryptor(1, 1), 5, b"x");
+        datagram[INCARNATION].fill(0);
+        assert_eq!(decrypt(&mut decryptor(), &datagram), Err(DropReason::NoIncarnation));
+    }
+
+    #[test]
+    fn an_oversized_payload_is_rejected() {
+        let mut out = [0; ENCRYPTED_BYTES_MAX];
+        let data = [0; ENCRYPTED_BYTES_MAX - HEADER - TAG + 1];
+        assert_eq!(encryptor(1, 1).encrypt(Incarnation(5), &data, &mut out), Err(DropReason::TooLong));
+        assert!(encryptor(1, 1).encrypt(Incarnation(5), &data[1..], &mut out).is_ok());
+    }
+
+    #[test]
+    fn reordering_within_the_window_is_accepted_and_duplicates_are_not() {
+        let (encryptor, mut decryptor) = (encryptor(1, 1), decryptor());
+        let datagrams: Vec<_> = (0..3 * REPLAY_WINDOW).map(|n| encrypt(&encryptor, 5, &n.to_be_bytes())).collect();
+        let window = REPLAY_WINDOW as usize;
+        for (pair, chunk) in datagrams.chunks(2).enumerate() {
+            for datagram in chunk.iter().rev() {
+                assert!(decrypt(&mut decryptor, datagram).is_ok(), "pair {pair}");
+            }
+        }
+        assert!(datagrams.iter().all(|datagram| decrypt(&mut decryptor, datagram) == Err(DropReason::Replayed)));
+        // A datagram that is a whole window behind counts as a replay. The next one is still accepted.
+        let late: Vec<_> = (0..window + 1).map(|_| encrypt(&encryptor, 5, b"late")).collect();
+        assert!(decrypt(&mut decryptor, &late[window]).is_ok());
+        assert_eq!(decrypt(&mut decryptor, &late[0]), Err(DropReason::Replayed));
+        assert!(decrypt(&mut decryptor, &late[1]).is_ok());
+    }
+
+    #[test]
+    fn a_gap_longer_than_the_window_resets_the_window() {
+        let (encryptor, mut decryptor) = (encryptor(1, 1), decryptor());
+        let first = encrypt(&encryptor, 5, b"x");
+        assert!(decrypt(&mut decryptor, &first).is_ok());
+        encryptor.sequence.fetch_add(10 * REPLAY_WINDOW, Ordering::Relaxed);
+        assert!(decrypt(&mut decryptor, &encrypt(&encryptor, 5, b"x")).is_ok());
+        assert!(decrypt(&mut decryptor, &encrypt(&encryptor, 5, b"x")).is_ok());
+        assert_eq!(decrypt(&mut decryptor, &first), Err(DropReason::Replayed));
+    }
+
+    #[test]
+    fn a_new_incarnation_is_accepted_at_once_and_makes_the_old_one_stale() {
+        let (before, after, mut decryptor) = (encryptor(1, 1), encryptor(1, 2), decryptor());
+        for _ in 0..100 {
+            assert!(decrypt(&mut decryptor, &encrypt(&before, 5, b"x")).is_ok());
+        }
+        let recorded = encrypt(&before, 5, b"never delivered");
+        assert!(decrypt(&mut decryptor, &encrypt(&after, 6, b"x")).is_ok());
+        assert_eq!(decrypt(&mut decryptor, &recorded), Err(DropReason::Stale));
+        assert_eq!(
+            decrypt(&mut decryptor, &encrypt(&encryptor(1, 3), 6, b"x")),
+            Err(DropReason::Stale),
+            "a second process"
+        );
+        assert!(decrypt(&mut decryptor, &encrypt(&after, 6, b"x")).is_ok());
+    }
+
+    #[test]
+    fn senders_are_bounded() {
+        let mut decryptor = decryptor();
+        for node in 10..10 + SENDERS_MAX as u64 {
+            assert!(decrypt(&mut decryptor, &encrypt(&encryptor(node, 1), 1, b"")).is_ok());
+        }
+        assert_eq!(decrypt(&mut decryptor, &encrypt(&encryptor(9, 1), 1, b"")), Err(DropReason::Crowded));
+        assert!(
+            decrypt(&mut decryptor, &encrypt(&encryptor(10, 1), 2, b"")).is_ok(),
+            "known senders are still accepted"
+        );
+    }
+
+    #[test]
+    fn the_wire_format_never_changes() {
+        let datagram = encrypt(&encryptor(1, 9), 5, b"hello");
+        let mut expected = vec![1];
+        expected.extend([0xAB, 0xCD, 0xEF, 0x01, 0x23, 0x45, 0x67, 0x89]);
+        expected.extend([0, 0, 0, 0, 0, 0, 0, 1]);
+        expected.extend([0, 0, 0, 0, 0, 0, 0, 5]);
+        expected.extend([9; 16]);
+        expected.extend([0; 8]);
+        assert_eq!(datagram[..HEADER], expected);
+        assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
+    }
+
+    /// Nodes of different builds must be compatible, so a change of this hash needs a new [`VERSION`].
+    const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
+}

@@ -1,0 +1,358 @@
+//! The reconciliation task that keeps this node's plugins in line with the epoch log.
+//!
+//! The task fetches, checks and compiles each plugin in the log, and then reports that this node has it. It deletes
+//! plugins that the log no longer lists. If a plugin fails too often on this node, the task quarantines it on all
+//! nodes.
+//!
+//! A keyspace may use a built-in plugin of another build, which differs from this build's plugin of the same name. The
+//! task fetches such plugins too. It also preloads this build's plugins that keyspaces use, and saves them for other
+//! members.
+
+use super::fetch::{Source, fetch, fetch_unsized};
+use super::hex;
+use super::registry::{LocalStatus, PluginError, Plugins, Progress, built_in, referenced};
+use crate::cluster::epoch_log::EpochLog;
+use crate::os::clock::wall_ms;
+use mks_logic::cluster::{Entry, Keyspace, MemberState, PAUSE_LEVEL, Plugin, REASON_BYTES_MAX, State};
+use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::port::ResolverHash;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The longest time between two rounds. Each round checks whether a plugin has failed too often.
+const PERIOD: Duration = Duration::from_millis(250);
+/// The first and the longest pause of the exponential backoff after a failed fetch or proposal.
+const RETRY_FIRST: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The time between two checks that the plugin files still exist.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The most members that one fetch tries, so that the other plugins don't wait too long.
+const SOURCES_MAX: usize = 8;
+/// Files that the log does not list are deleted this long after the start. The delay lets this node catch up with
+/// uploads that are already in the log.
+const ORPHAN_DELAY: Duration = Duration::from_secs(600);
+
+/// Runs the reconciliation task until the epoch log stops.
+///
+/// `pause` is the duration of a plugin's first automatic quarantine.
+pub async fn reconcile_plugins(
+    plugins: Arc<Plugins>,
+    me: NodeId,
+    log: Arc<dyn EpochLog>,
+    source: Arc<dyn Source>,
+    pause: Duration,
+) {
+    let mut states = log.watch();
+    let now = Instant::now();
+    let mut reconciler = Reconciler {
+        // The log may have removed one of these plugins since the startup loaded it.
+        known: plugins.loaded(),
+        plugins,
+        me,
+        log,
+        source,
+        quarantined: BTreeSet::new(),
+        pause,
+        paused: BTreeMap::new(),
+        retries: BTreeMap::new(),
+        files_checked: now,
+        orphans_at: Some(now + ORPHAN_DELAY),
+    };
+    loop {
+        let state = states.borrow_and_update().clone();
+        reconciler.round(&state).await;
+        tokio::select! {
+            changed = states.changed() => if changed.is_err() { return },
+            () = reconciler.plugins.wakeup.notified() => {}
+            () = tokio::time::sleep(PERIOD) => {}
+        }
+    }
+}
+
+struct Reconciler {
+    plugins: Arc<Plugins>,
+    me: NodeId,
+    log: Arc<dyn EpochLog>,
+    source: Arc<dyn Source>,
+    /// The plugins that the log referred to in the last round.
+    known: BTreeSet<ResolverHash>,
+    /// The plugins that were in quarantine in the last round.
+    quarantined: BTreeSet<ResolverHash>,
+    /// The duration of a plugin's first automatic quarantine.
+    pause: Duration,
+    /// Plugins in a temporary quarantine: the epoch in which it began, and when this node proposes to end it.
+    paused: BTreeMap<ResolverHash, (Epoch, Instant)>,
+    /// For each plugin with a failed step: the time of the next retry, and the current backoff.
+    retries: BTreeMap<ResolverHash, (Instant, Duration)>,
+    files_checked: Instant,
+    orphans_at: Option<Instant>,
+}
+
+impl Reconciler {
+    async fn round(&mut self, state: &State) {
+        if !state.members.contains_key(&self.me) {
+            return;
+        }
+        self.remove_unused(state).await;
+        self.quarantine(state).await;
+        self.end_pauses(state).await;
+        if self.files_checked.elapsed() > FILE_CHECK_INTERVAL {
+            self.files_checked = Instant::now();
+            for hash in self.plugins.without_file() {
+                self.plugins.set_status(hash, LocalStatus::Missing("its file is gone".into()));
+            }
+        }
+        for (hash, plugin) in &state.plugins {
+            let ready = self.plugins.is_ready(*hash);
+            // Don't fetch a quarantined plugin: it is not called, and a failed law check would only fail again.
+            if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
+                continue;
+            }
+            if !ready && !self.get(state, *hash, plugin).await {
+                self.back_off(*hash);
+                continue;
+            }
+            let holds = Entry::HoldPlugin { plugin: *hash, node: self.me };
+            if !plugin.holders.contains(&self.me) && !self.propose(holds).await {
+                self.back_off(*hash);
+                continue;
+            }
+            self.retries.remove(hash);
+        }
+        // Built-in plugins come last, because the members that are tried for them may not respond.
+        self.get_built_in(state).await;
+    }
+
+    async fn remove_unused(&mut self, state: &State) {
+        let now = referenced(state);
+        let mut gone: Vec<ResolverHash> = self.known.difference(&now).copied().collect();
+        self.retries.retain(|hash, _| now.contains(hash));
+        self.known = now;
+        if self.orphans_at.is_some_and(|at| at <= Instant::now()) {
+            self.orphans_at = None;
+            gone.extend(self.plugins.orphans(state));
+        }
+        if !gone.is_empty() {
+            let plugins = Arc::clone(&self.plugins);
+            let discard = move || gone.into_iter().for_each(|hash| plugins.discard(hash));
+            drop(tokio::task::spawn_blocking(discard).await);
+        }
+    }
+
+    /// Loads or fetches the built-in plugins that keyspaces use. Without its resolver, a keyspace keeps all versions on
+    /// this node.
+    async fn get_built_in(&mut self, state: &State) {
+        for (hash, keyspace) in built_in(state) {
+            if self.plugins.is_ready(hash) || !self.is_due(hash) {
+                continue;
+            }
+            let Err(reason) = self.get_one_built_in(state, hash, keyspace).await else {
+                self.plugins.set_status(hash, LocalStatus::Ready);
+                self.retries.remove(&hash);
+                continue;
+            };
+            // Log only the first failure, as the fetch is retried indefinitely.
+            if !self.retries.contains_key(&hash) {
+                let what = if self.plugins.runs(hash) {
+                    "the resolver of a keyspace runs, but can't be saved to disk for other members"
+                } else {
+                    "this node lacks the resolver of a keyspace (it ships with another build of mks). Conflicts are \
+                     kept as siblings until another member sends it, or the keyspace is altered to the resolver of \
+                     this build"
+                };
+                tracing::warn!(code = keyspace.resolver, hash = hex(hash), keyspace = keyspace.name, reason, "{what}");
+            }
+            self.plugins.set_status(hash, LocalStatus::Missing(reason));
+            self.back_off(hash);
+        }
+    }
+
+    async fn get_one_built_in(&self, state: &State, hash: ResolverHash, keyspace: &Keyspace) -> Result<(), String> {
+        if self.load_built_in(hash, keyspace, None).await? {
+            return Ok(());
+        }
+        let (addresses, bytes_max) = (addresses(state, self.me, &BTreeSet::new()), self.plugins.bytes_max() as u64);
+        let fetched = fetch_unsized(&*self.source, &addresses, hash, bytes_max).await;
+        let bytes = fetched.inspect_err(|_| {
+            self.plugins.fetches_failed.fetch_add(1, Relaxed);
+        })?;
+        self.plugins.bytes_fetched.fetch_add(bytes.len() as u64, Relaxed);
+        self.load_built_in(hash, keyspace, Some(bytes)).await?;
+        tracing::info!(
+            code = keyspace.resolver,
+            hash = hex(hash),
+            keyspace = keyspace.name,
+            "fetched the resolver of a keyspace, which ships with another build of mks"
+        );
+        Ok(())
+    }
+
+    /// Loads a built-in plugin from this binary, from disk, or from `fetched`. It needs no law check, as it was checked
+    /// with its binary.
+    async fn load_built_in(
+        &self,
+        hash: ResolverHash,
+        keyspace: &Keyspace,
+        fetched: Option<Vec<u8>>,
+    ) -> Result<bool, String> {
+        let (plugins, keyspace) = (Arc::clone(&self.plugins), keyspace.clone());
+        let load = move || {
+            if let Some(bytes) = fetched {
+                plugins.components().write_builtin(&bytes)?;
+            }
+            plugins.load_built_in(hash, &keyspace)
+        };
+        let loaded = tokio::task::spawn_blocking(load).await;
+        loaded.unwrap_or(Err(PluginError::Panicked)).map_err(|error| error.to_string())
+    }
+
+    /// Proposes a quarantine for each plugin that failed too often on this node, and resumes the plugins that were
+    /// released.
+    async fn quarantine(&mut self, state: &State) {
+        for (hash, reason) in self.plugins.suspended() {
+            let Some(plugin) = state.plugins.get(&hash) else { continue };
+            if plugin.quarantine.is_some() {
+                continue;
+            }
+            if self.quarantined.remove(&hash) {
+                self.plugins.resume(hash);
+            } else if self.is_due(hash)
+                && !self.propose_quarantine(hash, plugin, &reason, state.level >= PAUSE_LEVEL).await
+            {
+                self.back_off(hash);
+            }
+        }
+        let quarantined = state.plugins.iter().filter(|(_, plugin)| plugin.quarantine.is_some());
+        self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
+    }
+
+    /// Proposes to quarantine a plugin. With `may_end`, the plugin's first quarantine ends automatically.
+    async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
+        tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
+        let (node, reason) = (self.me, sanitize(reason));
+        self.propose(match may_end {
+            true => Entry::PausePlugin { plugin, node, reason },
+            false => Entry::QuarantinePlugin { plugin, node, reason },
+        })
+        .await
+    }
+
+    /// Proposes to end the temporary quarantines that have expired. All nodes propose this, and the first entry takes
+    /// effect.
+    async fn end_pauses(&mut self, state: &State) {
+        let paused: BTreeMap<ResolverHash, Epoch> = state.paused().collect();
+        self.paused.retain(|hash, (since, _)| paused.get(hash) == Some(since));
+        for (plugin, since) in paused {
+            let (_, ends) = self.paused.entry(plugin).or_insert((since, Instant::now() + self.pause));
+            if *ends <= Instant::now() {
+                *ends = Instant::now() + RETRY_MAX;
+                self.propose(Entry::ResumePlugin { plugin, since }).await;
+            }
+        }
+    }
+
+    /// Loads a plugin from disk, or fetches it from another member. Returns false if that failed and must be retried.
+    async fn get(&mut self, state: &State, hash: ResolverHash, plugin: &Plugin) -> bool {
+        if self.on_disk(hash, plugin).await {
+            self.plugins.set_status(hash, LocalStatus::Ready);
+            return true;
+        }
+        let addresses = addresses(state, self.me, &plugin.holders);
+        let progress = |done| {
+            self.plugins.set_status(hash, LocalStatus::Fetching(Progress { done, total: plugin.bytes }));
+        };
+        let fetched = fetch(&*self.source, &addresses, hash, plugin.bytes, progress).await;
+        let taken = match fetched {
+            Ok(bytes) => {
+                self.plugins.bytes_fetched.fetch_add(bytes.len() as u64, Relaxed);
+                self.install_fetched(plugin, bytes).await.map_err(|error| (error.to_string(), error))
+            }
+            Err(reason) => {
+                self.plugins.fetches_failed.fetch_add(1, Relaxed);
+                self.plugins.set_status(hash, LocalStatus::Missing(format!("it can't be fetched: {reason}")));
+                return false;
+            }
+        };
+        match taken {
+            Ok(()) => {
+                tracing::info!(
+                    plugin = plugin.full_name(),
+                    bytes = plugin.bytes,
+                    "fetched, checked and compiled a plugin"
+                );
+                self.plugins.set_status(hash, LocalStatus::Ready);
+                true
+            }
+            Err((message, error)) => {
+                tracing::warn!(plugin = plugin.full_name(), %error, "refused a plugin that was fetched");
+                if matches!(error, PluginError::Lawless { .. }) && plugin.quarantine.is_none() {
+                    self.propose_quarantine(hash, plugin, &message, false).await;
+                }
+                self.plugins.set_status(hash, LocalStatus::Missing(message));
+                false
+            }
+        }
+    }
+
+    async fn on_disk(&self, hash: ResolverHash, plugin: &Plugin) -> bool {
+        let (plugins, plugin) = (Arc::clone(&self.plugins), plugin.clone());
+        let read = tokio::task::spawn_blocking(move || plugins.load_from_disk(hash, &plugin));
+        matches!(read.await, Ok(Ok(true)))
+    }
+
+    async fn install_fetched(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
+        // Each member checks the plugin with different histories.
+        let (plugins, plugin, seed) = (Arc::clone(&self.plugins), plugin.clone(), self.me.0 << 32);
+        let taken = tokio::task::spawn_blocking(move || plugins.install_fetched(&plugin, &bytes, seed));
+        taken.await.map_err(|_| PluginError::Panicked)?
+    }
+
+    async fn propose(&self, entry: Entry) -> bool {
+        let proposed = self.log.propose(entry.signed(self.me.to_string(), wall_ms())).await;
+        proposed.inspect_err(|error| tracing::debug!(%error, "the epoch log refused a plugin report")).is_ok()
+    }
+
+    fn is_due(&self, hash: ResolverHash) -> bool {
+        self.retries.get(&hash).is_none_or(|(at, _)| *at <= Instant::now())
+    }
+
+    fn back_off(&mut self, hash: ResolverHash) {
+        let pause = self.retries.get(&hash).map_or(RETRY_FIRST, |(_, pause)| (*pause * 2).min(RETRY_MAX));
+        self.retries.insert(hash, (Instant::now() + pause, pause));
+    }
+}
+
+/// The peer addresses to fetch a plugin from: first the members that reported having it, then the others.
+fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<String> {
+    let alive = state.members.iter().filter(|(node, member)| **node != me && member.state != MemberState::Dead);
+    let mut members: Vec<_> = alive.collect();
+    // Rotate the list, so that a few unresponsive members can't block this fetch indefinitely.
+    let offset = wall_ms() as usize % members.len().max(1);
+    members.rotate_left(offset);
+    members.sort_by_key(|(node, _)| !holders.contains(node));
+    let addresses = members.into_iter().map(|(_, member)| member.addresses.peer.clone());
+    addresses.filter(|address| !address.is_empty()).take(SOURCES_MAX).collect()
+}
+
+/// Makes a reason valid for the epoch log: replaces control characters, and truncates it to the size limit.
+fn sanitize(reason: &str) -> String {
+    let mut clean: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
+    let end = (0..=REASON_BYTES_MAX.min(clean.len())).rev().find(|at| clean.is_char_boundary(*at));
+    clean.truncate(end.unwrap_or(0));
+    clean
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reasons_are_truncated_at_a_char_boundary_and_lose_control_characters() {
+        assert_eq!(sanitize("it\u{7}trapped\nhere"), "it trapped\nhere");
+        let long = sanitize(&"\u{e4}".repeat(REASON_BYTES_MAX));
+        assert!(long.len() <= REASON_BYTES_MAX && long.chars().all(|c| c == '\u{e4}'));
+    }
+}

@@ -1,0 +1,515 @@
+//! The plugins of this node: checks them, stores them on disk, and loads them into the sandbox.
+
+use super::hex;
+use super::shadows::Shadows;
+use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
+use mks_logic::port::{ResolverHash, Role};
+use mks_sandbox::check::{Broken, Options, Passed};
+use mks_sandbox::{Components, DataTypeCounters, DryRun, Moment, Plugin, Sandbox, SandboxError, check, rounds_numbers};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+/// The random histories that a plugin is checked with: by the node that receives the upload, and by each other member
+/// with its own seed.
+const CASES_AT_UPLOAD: u32 = 1_000;
+const CASES_AT_FETCH: u32 = 200;
+/// The time limit of a check, because a client is waiting. A slow plugin is checked with fewer histories.
+const CHECK_TIME: Duration = Duration::from_secs(15);
+/// The number of histories that are checked with the same plugin instances.
+const CASES_AT_ONCE: u32 = 10;
+/// Concurrent uploads on one node, from the first byte until the epoch log accepts or rejects the plugin. Each upload
+/// holds a whole component in memory. Also, a failed upload must not delete the file of a concurrent upload of the same
+/// plugin.
+const UPLOADS_MAX: usize = 1;
+
+/// Why a plugin was rejected. Nothing of the plugin is kept.
+#[derive(Debug, thiserror::Error)]
+pub enum PluginError {
+    /// The sandbox can't load the component.
+    #[error(transparent)]
+    Sandbox(#[from] SandboxError),
+    /// The component is a storage adapter or a storage engine.
+    #[error(
+        "{name} is a {kind}, but only resolvers and data types can be installed on a running cluster. Set the path of \
+         the component in `storage.adapter` of each node instead"
+    )]
+    Kind {
+        /// The name that the plugin declares.
+        name: String,
+        kind: &'static str,
+    },
+    /// The plugin violates a law that replicas need to converge.
+    #[error("{name} breaks a law, so replicas would not agree: {broken}")]
+    Lawless {
+        /// The name that the plugin declares.
+        name: String,
+        /// The violated law and the counterexample.
+        broken: Box<Broken>,
+    },
+    /// The sandbox had no capacity to check the plugin.
+    #[error("this node has no memory left to check {name}. Nothing was changed; try again")]
+    NoSpace {
+        /// The name that the plugin declares.
+        name: String,
+    },
+    /// The plugin is built into this node.
+    #[error("this plugin is part of every node; use it as {0:?}, without a version")]
+    Builtin(&'static str),
+    /// The plugin is built into the binary of another node.
+    #[error(
+        "this plugin ships with the build of another node, and keyspaces use it; name it as they do, without a version"
+    )]
+    BuiltinElsewhere,
+    /// An I/O error in the plugin directory.
+    #[error("the plugin directory can't be used: {0}")]
+    Disk(#[from] std::io::Error),
+    /// The thread that checked the plugin panicked.
+    #[error("the check of the plugin panicked; this is a bug of my-key-store")]
+    Panicked,
+}
+
+/// The metadata of a plugin component.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PluginInfo {
+    /// The BLAKE3 hash of the component.
+    pub hash: ResolverHash,
+    pub name: String,
+    pub version: String,
+    /// The size of the component.
+    pub bytes: u64,
+    /// Whether the plugin is a data type or a resolver, and when a resolver is called.
+    pub role: Role,
+}
+
+/// The status of a plugin on this node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LocalStatus {
+    /// The plugin is checked and compiled, and can be called.
+    Ready,
+    /// The plugin is being downloaded.
+    Fetching(Progress),
+    /// The plugin is not available, for this reason.
+    Missing(String),
+}
+
+/// The progress of a download, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    pub done: u64,
+    pub total: u64,
+}
+
+/// The plugins that keyspaces use but that were not uploaded, each with one such keyspace. They are built into the
+/// binary of the node that configured the keyspace. Another build may have a different plugin of the same name.
+pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
+    let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
+    named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
+}
+
+/// All plugins that the cluster state refers to, uploaded or built in.
+pub(super) fn referenced(state: &State) -> BTreeSet<ResolverHash> {
+    state.plugins.keys().copied().chain(built_in(state).into_keys()).collect()
+}
+
+/// The plugins of this node: their files, their status, and the sandbox that runs them.
+#[expect(missing_debug_implementations, reason = "the sandbox has none")]
+pub struct Plugins {
+    sandbox: Arc<Sandbox>,
+    components: Arc<Components>,
+    local: Mutex<BTreeMap<ResolverHash, LocalStatus>>,
+    /// Plugins that see rounded timestamps: [`rounds_numbers`].
+    rounding: Mutex<BTreeSet<ResolverHash>>,
+    /// Uploads in progress. They must not be deleted, although the epoch log does not list them yet.
+    uploading: Mutex<BTreeSet<ResolverHash>>,
+    uploads: Arc<Semaphore>,
+    /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
+    loading: Mutex<()>,
+    shadows: Arc<Shadows>,
+    /// Wakes the reconciliation task before its next round is due.
+    pub(super) wakeup: Notify,
+    pub(super) bytes_fetched: AtomicU64,
+    pub(super) fetches_failed: AtomicU64,
+}
+
+impl Plugins {
+    /// Opens the components in the plugin directory; damaged ones are removed, and fetched again later.
+    ///
+    /// # Errors
+    /// When the directory can't be used.
+    pub fn open(directory: &Path, sandbox: Arc<Sandbox>) -> Result<Self, SandboxError> {
+        let (components, removed) = Components::open(directory)?;
+        if !removed.is_empty() {
+            tracing::warn!(?removed, "removed damaged or unknown components; needed ones are fetched again");
+        }
+        let shadows = Arc::new(Shadows::new(Arc::new(DryRun::new(Arc::clone(&sandbox)))));
+        Ok(Self {
+            sandbox,
+            shadows,
+            components: Arc::new(components),
+            local: Mutex::default(),
+            rounding: Mutex::default(),
+            uploading: Mutex::default(),
+            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
+            loading: Mutex::default(),
+            wakeup: Notify::new(),
+            bytes_fetched: AtomicU64::new(0),
+            fetches_failed: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
+    }
+
+    /// The component files, which this node serves to other members.
+    #[must_use]
+    pub fn components(&self) -> &Arc<Components> {
+        &self.components
+    }
+
+    /// The runner of the plugins on trial.
+    #[must_use]
+    pub const fn shadows(&self) -> &Arc<Shadows> {
+        &self.shadows
+    }
+
+    /// The size limit of a component, in bytes.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        self.sandbox.component_bytes_max()
+    }
+
+    /// The status on this node of a plugin that the epoch log lists.
+    #[must_use]
+    pub fn local(&self, hash: ResolverHash) -> LocalStatus {
+        self.locals()
+            .get(&hash)
+            .cloned()
+            .unwrap_or_else(|| LocalStatus::Missing("it was just installed on the cluster".into()))
+    }
+
+    /// Whether a plugin sees rounded timestamps, and must be built again.
+    #[must_use]
+    pub fn rounds_numbers(&self, hash: ResolverHash) -> bool {
+        self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
+    }
+
+    /// Whether a plugin can be called on this node, even if its file is gone.
+    #[must_use]
+    pub fn runs(&self, hash: ResolverHash) -> bool {
+        self.sandbox.runs(hash)
+    }
+
+    /// The Merkle root of the directory of components; empty when it can't be read.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        self.components.fingerprint().unwrap_or_default()
+    }
+
+    /// The bytes fetched from other members, and the number of failed fetches, since the node started.
+    #[must_use]
+    pub fn fetched(&self) -> (u64, u64) {
+        (self.bytes_fetched.load(Relaxed), self.fetches_failed.load(Relaxed))
+    }
+
+    /// The counters of a plugin on this node: calls, resolved conflicts, and failed calls.
+    #[must_use]
+    pub fn stats(&self, hash: ResolverHash) -> (u64, u64, u64) {
+        if let Some(data_type) = self.sandbox.data_type(hash) {
+            let DataTypeCounters { calls, failures } = data_type.counters();
+            return (calls, 0, failures);
+        }
+        let resolvers = self.sandbox.counters().resolvers;
+        resolvers
+            .iter()
+            .find(|resolver| resolver.hash == hash)
+            .map_or((0, 0, 0), |r| (r.calls, r.conflicts, r.failures))
+    }
+
+    /// The plugins that this node no longer calls because they failed too often, each with the reason.
+    pub(super) fn suspended(&self) -> Vec<(ResolverHash, String)> {
+        self.sandbox.suspended()
+    }
+
+    /// Lets the sandbox call a suspended plugin again.
+    pub(super) fn resume(&self, hash: ResolverHash) {
+        self.sandbox.resume(hash);
+    }
+
+    /// Whether the plugin is loaded. It may still be suspended.
+    pub(super) fn is_ready(&self, hash: ResolverHash) -> bool {
+        self.locals().get(&hash) == Some(&LocalStatus::Ready)
+    }
+
+    pub(super) fn set_status(&self, hash: ResolverHash, local: LocalStatus) {
+        self.locals().insert(hash, local);
+    }
+
+    /// Loads all plugins that `state` refers to and that are on disk. It blocks. The node calls this before it serves,
+    /// so that no request waits for a compilation after a restart.
+    pub fn load(&self, state: &State) {
+        let built_in = built_in(state).into_iter().map(|(hash, keyspace)| (hash, self.load_built_in(hash, keyspace)));
+        let uploaded = state.plugins.iter().map(|(hash, plugin)| (*hash, self.load_from_disk(*hash, plugin)));
+        for (hash, loaded) in built_in.chain(uploaded) {
+            match loaded {
+                Ok(true) => self.set_status(hash, LocalStatus::Ready),
+                Ok(false) => {
+                    self.set_status(hash, LocalStatus::Missing("the plugin directory does not have it".into()))
+                }
+                Err(error) => self.set_status(hash, LocalStatus::Missing(error.to_string())),
+            }
+        }
+        tracing::info!(plugins = state.plugins.len(), fingerprint = self.fingerprint(), "opened the plugin directory");
+    }
+
+    /// The plugins that this node has loaded, or has tried to load.
+    pub(super) fn loaded(&self) -> BTreeSet<ResolverHash> {
+        self.locals().keys().copied().collect()
+    }
+
+    /// Loads a component from disk into the sandbox. Returns false if the file is missing.
+    pub(super) fn load_from_disk(&self, hash: ResolverHash, plugin: &Announced) -> Result<bool, PluginError> {
+        let Some(bytes) = self.components.read(hash)? else { return Ok(false) };
+        self.install(&plugin.full_name(), plugin.role, &bytes)?;
+        Ok(true)
+    }
+
+    /// Loads a built-in plugin from disk or from this binary. Returns false if neither has it. The plugin is also saved
+    /// to disk, because other members may request it, and this node's next binary may not contain it.
+    pub(super) fn load_built_in(&self, hash: ResolverHash, keyspace: &Keyspace) -> Result<bool, PluginError> {
+        let _one_by_one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.components.read(hash)?;
+        let Some(bytes) = kept.as_deref().or_else(|| Sandbox::builtin_component(hash)) else { return Ok(false) };
+        self.sandbox.install_builtin(&keyspace.resolver, keyspace.role, bytes)?;
+        if kept.is_none() {
+            self.components.write_builtin(bytes)?;
+        }
+        Ok(true)
+    }
+
+    /// Loads the data type of a new keyspace, if it is built into this binary. Every member also does that in the
+    /// background. Waiting for it here keeps the first operations from waiting for the compilation on the writer
+    /// thread.
+    pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
+        if keyspace.role != Role::DataType {
+            return;
+        }
+        let (plugins, keyspace) = (Arc::clone(self), keyspace.clone());
+        let load = move || {
+            let hash = keyspace.resolver_hash;
+            Sandbox::builtin_component(hash).map(|_| plugins.load_built_in(hash, &keyspace))
+        };
+        // On failure, the reconciliation task retries and logs the reason.
+        drop(tokio::task::spawn_blocking(load).await);
+    }
+
+    fn install(&self, name: &str, role: Role, bytes: &[u8]) -> Result<(), SandboxError> {
+        if rounds_numbers(bytes) {
+            self.rounding.lock().unwrap_or_else(PoisonError::into_inner).insert(hash_of(bytes));
+        }
+        match role {
+            Role::Resolver | Role::ReadMerger | Role::WriteMerger => {
+                self.sandbox.install_resolver(name, bytes).map(drop)
+            }
+            Role::DataType => self.sandbox.install_data_type(name, bytes).map(drop),
+        }
+    }
+
+    /// Checks, stores and compiles a plugin that was fetched from another member. It blocks.
+    pub(super) fn install_fetched(&self, plugin: &Announced, bytes: &[u8], seed: u64) -> Result<(), PluginError> {
+        let name = plugin.full_name();
+        self.examine(&name, bytes, Options { cases: CASES_AT_FETCH, seed, until: None })?;
+        self.components.write(bytes)?;
+        self.install(&name, plugin.role, bytes)?;
+        Ok(())
+    }
+
+    /// Waits for a permit to receive one upload.
+    pub async fn upload_permit(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.uploads).acquire_owned().await.ok()
+    }
+
+    /// Checks, loads and stores a component that a client has uploaded.
+    ///
+    /// # Errors
+    /// [`PluginError`]. Nothing of the plugin is kept.
+    pub async fn receive(
+        self: &Arc<Self>,
+        permit: OwnedSemaphorePermit,
+        bytes: Vec<u8>,
+        seed: u64,
+    ) -> Result<Upload, PluginError> {
+        let plugins = Arc::clone(self);
+        let taken = tokio::task::spawn_blocking(move || {
+            if plugins.components.is_builtin(hash_of(&bytes)) {
+                return Err(PluginError::BuiltinElsewhere);
+            }
+            let options = Options { cases: CASES_AT_UPLOAD, seed, until: None };
+            let info =
+                plugins.examine("the upload", &bytes, options).inspect_err(|_| plugins.evict_rejected(&bytes))?;
+            let hash = info.hash;
+            let known = plugins.locals().contains_key(&hash);
+            // From here on, the plugin is protected from deletion.
+            plugins.uploads_under_way().insert(hash);
+            let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
+            plugins.components.write(&bytes)?;
+            plugins.install(&upload.info.name, upload.info.role, &bytes)?;
+            plugins.set_status(hash, LocalStatus::Ready);
+            Ok(upload)
+        });
+        taken.await.map_err(|_| PluginError::Panicked)?
+    }
+
+    /// Evicts the compiled code that the check of a rejected upload left behind, unless this node uses that plugin.
+    fn evict_rejected(&self, bytes: &[u8]) {
+        let hash = hash_of(bytes);
+        if !self.locals().contains_key(&hash) {
+            self.sandbox.evict(hash);
+        }
+    }
+
+    fn examine(&self, source: &str, bytes: &[u8], options: Options) -> Result<PluginInfo, PluginError> {
+        let hash = hash_of(bytes);
+        if let Some((name, ..)) = Sandbox::builtin_plugins().into_iter().find(|(_, builtin, _)| *builtin == hash) {
+            return Err(PluginError::Builtin(name));
+        }
+        let shortages = self.sandbox.shortages();
+        let (name, version, role, checked) = match self.sandbox.inspect(source, bytes)? {
+            Plugin::Resolver(resolver) => {
+                let name = resolver.name().to_owned();
+                let role = match (resolver.sees_values(), resolver.moment()) {
+                    (false, _) => Role::Resolver,
+                    (true, Moment::AtRead) => Role::ReadMerger,
+                    (true, Moment::AtWrite) => Role::WriteMerger,
+                };
+                (
+                    name,
+                    resolver.version().to_owned(),
+                    role,
+                    check_laws(options, |some| check::resolver(&resolver, &[], some)),
+                )
+            }
+            Plugin::DataType(data_type) => {
+                let (name, version) = (data_type.name().to_owned(), data_type.version().to_owned());
+                (name, version, Role::DataType, check_laws(options, |some| check::data_type(&data_type, &[], some)))
+            }
+            Plugin::Adapter(other) => return Err(PluginError::Kind { name: other.name, kind: "storage adapter" }),
+            Plugin::Engine(other) => {
+                return Err(PluginError::Kind { name: other.info().name.clone(), kind: "storage engine" });
+            }
+        };
+        let cases = match checked {
+            Ok(cases) => cases,
+            // A call that failed for lack of sandbox capacity looks like a broken law, but is not the plugin's fault.
+            Err(_) if self.sandbox.shortages() > shortages => return Err(PluginError::NoSpace { name }),
+            Err(broken) => return Err(PluginError::Lawless { name, broken }),
+        };
+        if cases < options.cases {
+            tracing::warn!(
+                plugin = name,
+                cases,
+                of = options.cases,
+                "the plugin is slow, so it was checked with fewer cases"
+            );
+        }
+        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role })
+    }
+
+    /// Deletes a plugin that the epoch log no longer lists: its file, its instances in the sandbox, and its compiled
+    /// code.
+    pub(super) fn discard(&self, hash: ResolverHash) {
+        if self.uploads_under_way().contains(&hash) {
+            return;
+        }
+        self.sandbox.uninstall(hash);
+        self.locals().remove(&hash);
+        match self.components.remove(hash) {
+            Ok(()) => tracing::info!(plugin = hex(hash), "deleted a plugin that was removed"),
+            Err(error) => tracing::warn!(plugin = hex(hash), %error, "can't delete a plugin that was removed"),
+        }
+    }
+
+    /// The loaded plugins whose files are missing, because something outside the node deleted them.
+    pub(super) fn without_file(&self) -> Vec<ResolverHash> {
+        let files = self.components.list().unwrap_or_default();
+        let locals = self.locals();
+        let ready = locals.iter().filter(|(_, local)| **local == LocalStatus::Ready).map(|(hash, _)| *hash);
+        ready.filter(|hash| !files.contains(hash)).collect()
+    }
+
+    /// The component files that the cluster state does not refer to.
+    pub(super) fn orphans(&self, state: &State) -> Vec<ResolverHash> {
+        let (files, referenced) = (self.components.list().unwrap_or_default(), referenced(state));
+        files.into_iter().filter(|hash| !referenced.contains(hash)).collect()
+    }
+
+    fn locals(&self) -> MutexGuard<'_, BTreeMap<ResolverHash, LocalStatus>> {
+        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn uploads_under_way(&self) -> MutexGuard<'_, BTreeSet<ResolverHash>> {
+        self.uploading.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn hash_of(component: &[u8]) -> ResolverHash {
+    ResolverHash(*blake3::hash(component).as_bytes())
+}
+
+/// Checks the laws with `all.cases` histories, or as many as fit into the time limit. Returns how many were checked.
+fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
+    // The deadline also limits the shrinking of a counterexample: a long one is better than a wait of many minutes.
+    let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
+    while tried < all.cases && Instant::now() < until {
+        let cases = CASES_AT_ONCE.min(all.cases - tried);
+        let seed = all.seed.wrapping_add(tried.into());
+        tried += check(&Options { seed, cases, until: Some(until) })?.cases;
+    }
+    Ok(tried)
+}
+
+/// An accepted upload that the epoch log does not list yet. Dropping it without [`Self::keep`] deletes the plugin.
+#[expect(missing_debug_implementations, reason = "the sandbox has none")]
+pub struct Upload {
+    plugins: Arc<Plugins>,
+    pub info: PluginInfo,
+    keeps: bool,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Upload {
+    /// Keeps the plugin, because the epoch log lists it or may do so soon.
+    pub fn keep(mut self) {
+        self.keeps = true;
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        self.plugins.uploads_under_way().remove(&self.info.hash);
+        if !self.keeps {
+            self.plugins.discard(self.info.hash);
+        }
+        self.plugins.wakeup.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_law_check_gets_a_deadline() {
+        let begun = Instant::now();
+        let check = |options: &Options| {
+            let until = options.until.expect("the check has a deadline");
+            assert!((begun + CHECK_TIME..=Instant::now() + CHECK_TIME).contains(&until));
+            Ok(Passed { cases: options.cases, ..Passed::default() })
+        };
+        assert_eq!(check_laws(Options { cases: 25, ..Options::default() }, check), Ok(25));
+    }
+}

@@ -1,0 +1,336 @@
+//! Limits the total memory of partly received requests. Each request also has its own size limit, but thousands of
+//! connections together could still exhaust the memory.
+
+use crate::format::fault::{Fault, Reason};
+use bytes::Bytes;
+use hyper::body::{Body, Frame, SizeHint};
+use std::error::Error;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::{Sleep, sleep};
+
+/// Requests and responses up to this size may use twice the budget, so typical ones succeed while large ones are
+/// rejected.
+pub(super) const SMALL_BYTES: usize = 64 << 10;
+/// A task that is waiting for a timer is woken within this time of the deadline.
+const WAKE_MAX: Duration = Duration::from_secs(1);
+
+/// The memory budget for buffers that all client connections share. The limit applies separately to partly received
+/// requests, to unread responses, and to the pages of streams.
+#[derive(Debug)]
+pub struct BufferBudget {
+    pub(super) bytes_max: usize,
+    /// The bytes of partly received requests.
+    bytes: AtomicUsize,
+    /// The bytes that clients have not read, per [`super::Pool`].
+    pub(super) unread: [AtomicUsize; 2],
+    /// Streams queue on this lock for memory, first come, first served.
+    pub(super) waiters: Mutex<()>,
+    /// Wakes the first waiting stream when memory is released.
+    pub(super) freed: Notify,
+    /// The number of connections accepted so far.
+    pub(super) connections: AtomicU64,
+}
+
+impl BufferBudget {
+    #[must_use]
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes_max,
+            bytes: AtomicUsize::new(0),
+            unread: Default::default(),
+            waiters: Mutex::new(()),
+            freed: Notify::new(),
+            connections: AtomicU64::new(0),
+        })
+    }
+}
+
+/// The part of the budget that one request holds. Dropping the share releases it.
+#[derive(Debug)]
+pub(crate) struct Share {
+    budget: Arc<BufferBudget>,
+    bytes: usize,
+}
+
+impl Share {
+    pub(crate) const fn new(budget: Arc<BufferBudget>) -> Self {
+        Self { budget, bytes: 0 }
+    }
+
+    /// Accounts for `bytes` more bytes of the request.
+    ///
+    /// # Errors
+    /// [`Reason::Busy`] if all requests together exceed the budget.
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
+        self.bytes += bytes;
+        let held = self.budget.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let bytes_max = self.budget.bytes_max;
+        let limit = if self.bytes <= SMALL_BYTES { bytes_max.saturating_mul(2) } else { bytes_max };
+        if held <= limit {
+            return Ok(());
+        }
+        let message = format!(
+            "incoming requests hold {held} bytes of memory on this node, the limit is {limit}. Nothing was done; try \
+             again"
+        );
+        Err(Fault::new(Reason::Busy, message))
+    }
+
+    /// Reduces the share to at most `bytes`.
+    fn shrink(&mut self, bytes: usize) {
+        let less = self.bytes.saturating_sub(bytes);
+        if less > 0 {
+            self.bytes -= less;
+            self.budget.bytes.fetch_sub(less, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.shrink(0);
+    }
+}
+
+/// The body of a gRPC call, charged to the budget. The charge covers the incomplete message and the data that was read
+/// with it.
+///
+/// When the service polls for more data, it has consumed the earlier messages, so their bytes are released.
+#[derive(Debug)]
+pub(crate) struct Metered<B> {
+    body: B,
+    share: Share,
+    framing: Framing,
+    timer: MessageTimer,
+}
+
+impl<B> Metered<B> {
+    /// `timeout` limits the wait for the rest of a partly received message. `None` means no limit.
+    pub(crate) fn new(body: B, budget: Arc<BufferBudget>, timeout: Option<Duration>) -> Self {
+        let timer = MessageTimer { timeout, sleep: None };
+        Self { body, share: Share::new(budget), framing: Framing::default(), timer }
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> Body for Metered<B> {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        let Self { body, share, framing, timer } = &mut *self;
+        share.shrink(framing.received);
+        let frame = match Pin::new(body).poll_frame(cx) {
+            Poll::Ready(Some(Ok(frame))) => frame,
+            Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error.into()))),
+            Poll::Ready(None) => return Poll::Ready(None),
+            Poll::Pending if framing.received == 0 => return Poll::Pending,
+            Poll::Pending => return timer.poll_expired(cx).map(|late| Some(Err(late.into()))),
+        };
+        if let Some(data) = frame.data_ref() {
+            if framing.pass(data) {
+                timer.sleep = None;
+            }
+            if let Err(fault) = share.grow(data.len()) {
+                return Poll::Ready(Some(Err(tonic::Status::from(fault).into())));
+            }
+        }
+        Poll::Ready(Some(Ok(frame)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The timeout for the rest of a partly received message. Without it, a silent client could hold the memory
+/// indefinitely.
+#[derive(Debug)]
+struct MessageTimer {
+    timeout: Option<Duration>,
+    /// Starts when the service first waits for the rest, so messages that arrive whole need no timer.
+    sleep: Option<Pin<Box<Sleep>>>,
+}
+
+impl MessageTimer {
+    /// Resolves to the error for the client when the timeout expires.
+    fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<tonic::Status> {
+        let Some(timeout) = self.timeout else { return Poll::Pending };
+        loop {
+            let timer = self.sleep.get_or_insert_with(|| Box::pin(sleep(timeout)));
+            if timer.as_mut().poll(cx).is_pending() {
+                return Poll::Pending;
+            }
+            if timer.deadline().elapsed() < WAKE_MAX {
+                let message = format!(
+                    "the rest of a message did not arrive within {} s. Nothing was done; send it faster",
+                    timeout.as_secs()
+                );
+                return Poll::Ready(tonic::Status::deadline_exceeded(message));
+            }
+            // The body was not being polled at the deadline, so the client may have been waiting for this node. Restart
+            // the timeout.
+            self.sleep = None;
+        }
+    }
+}
+
+/// Tracks the position in gRPC's message framing: a flag byte, a four-byte length, and the message.
+#[derive(Debug, Default)]
+struct Framing {
+    /// The number of bytes of the five-byte prefix received so far.
+    head: usize,
+    /// The remaining bytes of the message.
+    left: usize,
+    /// The bytes of the message received so far, including the prefix.
+    received: usize,
+}
+
+impl Framing {
+    const HEAD_BYTES: usize = 5;
+
+    /// Advances over `data`. Returns true if a message ended within it.
+    fn pass(&mut self, mut data: &[u8]) -> bool {
+        let mut ended = false;
+        while let Some((first, rest)) = data.split_first() {
+            if self.head < Self::HEAD_BYTES {
+                let length = (self.left << 8) | usize::from(*first);
+                self.left = if self.head == 0 { 0 } else { length };
+                self.head += 1;
+                self.received += 1;
+                data = rest;
+            } else {
+                let step = self.left.min(data.len());
+                self.left -= step;
+                self.received += step;
+                data = &data[step..];
+            }
+            if self.head == Self::HEAD_BYTES && self.left == 0 {
+                *self = Self::default();
+                ended = true;
+            }
+        }
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::net::pieces::Pieces;
+
+    fn message(bytes: usize) -> Vec<u8> {
+        [&[0_u8][..], &u32::try_from(bytes).unwrap().to_be_bytes(), &vec![7; bytes]].concat()
+    }
+
+    fn metered(budget: &Arc<BufferBudget>, bytes: &[u8], piece_bytes: usize) -> Metered<Pieces> {
+        Metered::new(Pieces::of(bytes, piece_bytes), Arc::clone(budget), None)
+    }
+
+    /// Reads the next piece, and returns the bytes charged to the budget. `None` at the end of the body.
+    fn read(body: &mut Metered<Pieces>) -> Option<Result<usize, tonic::Status>> {
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(&mut context) else {
+            panic!("there is always a piece")
+        };
+        let held = || body.share.budget.bytes.load(Ordering::Relaxed);
+        frame.map(|frame| frame.map(|_| held()).map_err(tonic::Status::from_error))
+    }
+
+    #[test]
+    fn complete_messages_are_released_however_they_are_split() {
+        let (budget, messages) =
+            (BufferBudget::new(usize::MAX), [message(0), message(300), message(1), message(70)].concat());
+        for piece_bytes in [1, 2, 3, 7, 64, 1_000] {
+            let mut body = metered(&budget, &messages.repeat(20), piece_bytes);
+            while let Some(held) = read(&mut body) {
+                assert!(held.unwrap() <= 305 + piece_bytes, "pieces of {piece_bytes}");
+            }
+            assert_eq!(body.framing.received, 0);
+            drop(body);
+            assert_eq!(budget.bytes.load(Ordering::Relaxed), 0);
+        }
+    }
+
+    #[test]
+    fn over_budget_large_requests_are_rejected_and_small_ones_succeed() {
+        let (budget, piece) = (BufferBudget::new(3 * SMALL_BYTES), SMALL_BYTES / 2);
+        let mut first = metered(&budget, &message(10 * SMALL_BYTES), piece);
+        let mut second = metered(&budget, &message(10 * SMALL_BYTES), piece);
+        for _ in 0..4 {
+            read(&mut first).unwrap().unwrap();
+        }
+        let refused = (0..4).find_map(|_| read(&mut second).unwrap().err()).expect("the request is rejected");
+        assert_eq!(mks_proto::detail_of(&refused).unwrap().reason, "BUSY");
+        let mut small = metered(&budget, &message(100), piece);
+        read(&mut small).unwrap().unwrap();
+        drop(first);
+        read(&mut second).unwrap().expect("the first request has released its memory");
+    }
+
+    /// A body that yields one piece and then stays pending.
+    struct Stalled(Option<Bytes>);
+
+    impl Body for Stalled {
+        type Data = Bytes;
+        type Error = std::convert::Infallible;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+            self.0.take().map_or(Poll::Pending, |piece| Poll::Ready(Some(Ok(Frame::data(piece)))))
+        }
+    }
+
+    /// The result of polling for the next piece. `None` if there is none within 500 ms.
+    async fn next(body: &mut Metered<Stalled>) -> Option<Result<(), tonic::Status>> {
+        let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
+        let frame = tokio::time::timeout(Duration::from_millis(500), frame).await.ok()?;
+        frame.map(|frame| frame.map(drop).map_err(tonic::Status::from_error))
+    }
+
+    #[tokio::test]
+    async fn a_partly_received_message_times_out() {
+        let (budget, timeout) = (BufferBudget::new(usize::MAX), Some(Duration::from_millis(10)));
+        let message = message(1_000);
+        let begun =
+            |bytes: &[u8]| Metered::new(Stalled(Some(Bytes::copy_from_slice(bytes))), Arc::clone(&budget), timeout);
+        for cut in [1, 5, 1_004] {
+            let mut body = begun(&message[..cut]);
+            next(&mut body).await.unwrap().unwrap();
+            assert_eq!(budget.bytes.load(Ordering::Relaxed), cut);
+            let late = next(&mut body).await.expect("the wait times out").unwrap_err();
+            assert_eq!(late.code(), tonic::Code::DeadlineExceeded, "{cut} bytes");
+            drop(body);
+            assert_eq!(budget.bytes.load(Ordering::Relaxed), 0);
+        }
+        let mut whole = begun(&message);
+        next(&mut whole).await.unwrap().unwrap();
+        assert!(next(&mut whole).await.is_none(), "a client may be silent between two messages");
+    }
+
+    #[tokio::test]
+    async fn the_timeout_restarts_if_the_node_was_not_reading() {
+        let piece = Bytes::from(message(1_000)).slice(..500);
+        let mut body =
+            Metered::new(Stalled(Some(piece)), BufferBudget::new(usize::MAX), Some(Duration::from_millis(50)));
+        next(&mut body).await.unwrap().unwrap();
+        let mut wait = || {
+            let mut context = Context::from_waker(std::task::Waker::noop());
+            Pin::new(&mut body).poll_frame(&mut context).is_pending()
+        };
+        assert!(wait());
+        tokio::time::sleep(WAKE_MAX + Duration::from_millis(100)).await;
+        assert!(wait(), "the timeout restarts");
+        assert_eq!(next(&mut body).await.unwrap().unwrap_err().code(), tonic::Code::DeadlineExceeded);
+    }
+}

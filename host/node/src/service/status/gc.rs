@@ -1,0 +1,99 @@
+//! Reports what tombstone GC is waiting for.
+
+use super::waits::named;
+use crate::format::warning::{Code, Warning};
+use crate::service::handle::Handle;
+use mks_logic::cluster::{Awaited, State};
+use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::node::Undrained;
+use std::collections::BTreeMap;
+
+/// The usual lag of tombstone GC, in periodic epochs. A member reports an epoch as drained two epochs later, or up to
+/// four after a restart. Epochs from configuration changes do not count, because many can begin within seconds.
+const LAG_USUAL: u64 = 8;
+
+/// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
+pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
+    let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
+    let watermark = state.partitions().filter(stays).map(|partition| state.watermark(partition).epoch).min();
+    let watermark = watermark.unwrap_or(state.closed().epoch);
+    if state.periods_since(watermark) <= LAG_USUAL {
+        return None;
+    }
+    let lag = state.epoch.0.saturating_sub(watermark.0);
+    let waits = gc_waits(handle, state);
+    (!waits.is_empty()).then(|| {
+        let waits = waits.join("; ");
+        let text = format!("tombstone GC is stuck, {lag} epochs behind, so deleted data stays on disk: {waits}");
+        Code::TombstoneGcStuck.warn(text, "mks node list")
+    })
+}
+
+/// Describes what tombstone GC is waiting for. Empty if it has caught up.
+#[must_use]
+pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
+    let view = handle.view.load();
+    let is_down = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
+    let (closed, mut waits) = (state.closed().epoch, Vec::new());
+    let undrained = view.gc.and_then(|progress| progress.undrained);
+    if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
+        return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
+    }
+    // A member can report an epoch as drained only two epochs later.
+    if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
+        let name = |node: NodeId| match undrained {
+            Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
+            _ => named(node, &is_down),
+        };
+        let nodes: Vec<String> = state.undrained().map(name).collect();
+        waits.push(format!(
+            "writes or hints of epoch {} may still be in flight on {}{}",
+            closed.0 + 1,
+            nodes.join(", "),
+            if state.undrained().any(&is_down) { "" } else { ". A restarted node reports two epochs later" }
+        ));
+    }
+    let (mut moving, mut left, mut open) = (0u32, BTreeMap::new(), BTreeMap::new());
+    for partition in state.partitions().filter(|partition| state.watermark(*partition).epoch < closed) {
+        let (counts, nodes): (&mut BTreeMap<NodeId, u32>, _) = match state.awaits(partition) {
+            Awaited::Change => {
+                moving += 1;
+                continue;
+            }
+            Awaited::Leftovers(nodes) => (&mut left, nodes),
+            Awaited::Owners(nodes) => (&mut open, nodes),
+            Awaited::Drained(_) => continue,
+        };
+        nodes.into_iter().for_each(|node| *counts.entry(node).or_default() += 1);
+    }
+    if moving > 0 {
+        waits.push(format!("{moving} partitions wait until the change that moves them has completed"));
+    }
+    for (node, count) in left {
+        let node = named(node, &is_down);
+        waits.push(format!(
+            "{count} partitions wait until {node} has deleted its old copies of partitions that it handed over \
+             (limits.move_keep_ms)"
+        ));
+    }
+    for (node, count) in open {
+        let node = named(node, &is_down);
+        waits.push(format!(
+            "{count} partitions wait for {node} to compare them with their other owners, up to epoch {}",
+            closed.0
+        ));
+    }
+    waits
+}
+
+/// Why this node has not drained an epoch.
+fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
+    match why {
+        Undrained::Off => "limits.tombstone_gc is off there".to_owned(),
+        Undrained::RecentlyStarted => format!("it started after epoch {epoch} had begun, and reports only later ones"),
+        Undrained::Writes => format!("writes of epoch {epoch} are in progress"),
+        Undrained::Hints(owner) => format!("it keeps hints of epoch {epoch} or earlier for {owner}"),
+        Undrained::Store => "its store failed".to_owned(),
+        Undrained::Proposed => "its report is not in the epoch log yet".to_owned(),
+    }
+}

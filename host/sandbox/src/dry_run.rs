@@ -1,0 +1,56 @@
+//! Dry runs of resolvers and data types, for shadow plugins whose results decide nothing.
+
+use crate::sandbox::Sandbox;
+use bytes::Bytes;
+use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
+use mks_logic::port::{
+    Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
+};
+use std::sync::Arc;
+
+/// Calls a sandbox's resolvers and data types with the normal limits, but failures do not count towards a quarantine.
+/// So a plugin that fails as a shadow keeps running in the keyspaces that really use it.
+#[derive(Clone, Debug)]
+pub struct DryRun(Arc<Sandbox>);
+
+impl DryRun {
+    #[must_use]
+    pub const fn new(sandbox: Arc<Sandbox>) -> Self {
+        Self(sandbox)
+    }
+}
+
+impl Resolve for DryRun {
+    fn resolve(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        self.0.with_resolver(hash, |resolver| resolver.dry_run(conflicts)).ok_or(ResolveError::Unknown(hash))?
+    }
+
+    fn has(&self, hash: ResolverHash) -> bool {
+        self.0.with_resolver(hash, |_| ()).is_some() || self.0.data_type(hash).is_some()
+    }
+
+    fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
+        self.0.merge_with(hash, siblings, |resolver, versions, values| resolver.dry_run_by_value(versions, values))
+    }
+}
+
+impl DataTypes for DryRun {
+    fn apply(
+        &self,
+        data_type: ResolverHash,
+        at: (Dot, Hlc),
+        states: &[Bytes],
+        operation: &Bytes,
+    ) -> Result<NewState, TypeError> {
+        self.0.data_type_or_builtin(data_type)?.apply(at, states, operation)
+    }
+
+    fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
+        self.0.data_type_or_builtin(data_type)?.join_all(states)
+    }
+
+    fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError> {
+        self.0.view(data_type, states, question)
+    }
+}

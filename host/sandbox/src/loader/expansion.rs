@@ -1,0 +1,530 @@
+//! Estimates the expanded size of a component, to reject expansion bombs (as in the "billion laughs" attack).
+//!
+//! The compiler processes a nested component again for each of its instances, and inlines types and instances at each
+//! use. So a few hundred bytes can expand to more than a machine's memory. This module performs the same traversal
+//! first, but only counts, and stops when a limit is exceeded.
+
+use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use wasmparser::{
+    CanonicalFunction, Chunk, ComponentAlias, ComponentDefinedType, ComponentExternalKind as Kind, ComponentImport,
+    ComponentInstance, ComponentOuterAliasKind, ComponentType, ComponentTypeRef, ComponentValType, Instance,
+    InstanceTypeDeclaration, Parser, Payload, TypeBounds,
+};
+
+/// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
+/// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
+const PARTS_MAX: u64 = 200_000;
+/// The cost of one instance of a nested component, in parts. This limits such instances to about 1,000.
+const INSTANCE_PARTS: u64 = 200;
+/// The maximum number of nested modules and components, at any depth. For each of them, the compiler keeps a list of
+/// all its predecessors.
+const NESTED_MAX: usize = 1_000;
+/// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
+const DEPTH_MAX: usize = 100;
+
+const MISSING: &str = "it refers to something that does not exist";
+
+/// Rejects a component that would be too large or too deeply nested after expansion.
+pub(super) fn check(component: &[u8]) -> Result<()> {
+    let mut nested = 0;
+    for payload in Parser::new(0).parse_all(component) {
+        match payload? {
+            Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested += 1,
+            // Check the depth on the raw bytes, before the recursive parser reads the types.
+            Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
+            _ => {}
+        }
+        ensure!(nested <= NESTED_MAX, "it contains more than {NESTED_MAX} modules and components: link them");
+    }
+    Expansion::default().component(component, &BTreeMap::new())?;
+    Ok(())
+}
+
+/// Returns an upper bound on the nesting depth of a type section, by counting the byte pairs that start a nested type.
+/// Other data may contain the same pairs.
+fn declared_depth(types: Option<&[u8]>) -> usize {
+    types.unwrap_or_default().windows(2).filter(|pair| matches!(pair, [0x01, 0x41 | 0x42])).count()
+}
+
+fn check_depth(depth: usize) -> Result<()> {
+    ensure!(
+        depth <= DEPTH_MAX,
+        "its components, types or instances are nested more than {DEPTH_MAX} deep: make it flatter"
+    );
+    Ok(())
+}
+
+fn check_parts(parts: u64) -> Result<()> {
+    ensure!(
+        parts <= PARTS_MAX,
+        "it has more than {PARTS_MAX} parts once the compiler has written out its nested components, types and \
+         instances at each use: make fewer instances, and smaller types"
+    );
+    Ok(())
+}
+
+/// A type, a function or an instance.
+#[derive(Clone)]
+struct Item<'a> {
+    /// The size of the item after expansion.
+    parts: u64,
+    /// The nesting depth of the item.
+    depth: usize,
+    /// The exports, if the item is an instance or an instance type.
+    exports: Rc<BTreeMap<&'a str, Item<'a>>>,
+}
+
+impl<'a> Item<'a> {
+    /// Creates an item that consists of `members`. `None` is a leaf that counts as one part.
+    fn of(members: &[Option<&Self>]) -> Result<Self> {
+        let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
+        let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
+        check_parts(parts)?;
+        check_depth(depth)?;
+        Ok(Self { parts, depth, exports: Rc::default() })
+    }
+
+    fn instance(exports: BTreeMap<&'a str, Self>) -> Result<Self> {
+        let members: Vec<_> = exports.values().map(Some).collect();
+        let Self { parts, depth, .. } = Self::of(&members)?;
+        Ok(Self { parts, depth, exports: Rc::new(exports) })
+    }
+}
+
+/// The items that a component or an instance type has defined so far.
+#[derive(Default)]
+struct Scope<'a> {
+    types: Vec<Item<'a>>,
+    functions: Vec<Item<'a>>,
+    instances: Vec<Item<'a>>,
+    components: Vec<&'a [u8]>,
+    /// The number of imports of each core module. The compiler resolves these imports for each instance of the module.
+    modules: Vec<u64>,
+    exports: BTreeMap<&'a str, Item<'a>>,
+}
+
+/// Traverses a component as the compiler does, and counts parts. A component may be instantiated only where it is
+/// defined, so the enclosing scopes are always its lexical scopes.
+#[derive(Default)]
+struct Expansion<'a> {
+    scope: Scope<'a>,
+    outer: Vec<Scope<'a>>,
+    parts: u64,
+}
+
+impl<'a> Expansion<'a> {
+    /// Simulates the instantiation of a component. `given` holds its imports, and is empty for the outermost component.
+    ///
+    /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
+    fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
+        self.open()?;
+        let (mut parser, mut rest) = (Parser::new(0), bytes);
+        loop {
+            let Chunk::Parsed { consumed, payload } = parser.parse(rest, true)? else { bail!("it ends too early") };
+            rest = &rest[consumed..];
+            self.spend(1)?;
+            match payload {
+                Payload::End(_) => return self.close(),
+                Payload::ModuleSection { unchecked_range, .. } => {
+                    let module = cut(&mut rest, unchecked_range.len())?;
+                    // The compiler scans the module again for each instance of this component.
+                    self.spend((module.len() >> 10) as u64)?;
+                    let imports = count_imports(module)?;
+                    self.spend(imports)?;
+                    self.scope.modules.push(imports);
+                }
+                Payload::ComponentSection { unchecked_range, .. } => {
+                    let component = cut(&mut rest, unchecked_range.len())?;
+                    self.scope.components.push(component);
+                }
+                section => self.section(section, given)?,
+            }
+        }
+    }
+
+    fn section(&mut self, section: Payload<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
+        match section {
+            Payload::InstanceSection(instances) => {
+                for instance in instances {
+                    self.core_instance(&instance?)?;
+                }
+            }
+            Payload::ComponentTypeSection(types) => {
+                for ty in types {
+                    let item = self.define(&ty?)?;
+                    self.push(Kind::Type, item)?;
+                }
+            }
+            Payload::ComponentImportSection(imports) => {
+                for import in imports {
+                    self.import(import?, given)?;
+                }
+            }
+            Payload::ComponentAliasSection(aliases) => {
+                for alias in aliases {
+                    self.alias(&alias?)?;
+                }
+            }
+            Payload::ComponentInstanceSection(instances) => {
+                for instance in instances {
+                    let item = self.instance(&instance?)?;
+                    self.push(Kind::Instance, item)?;
+                }
+            }
+            Payload::ComponentCanonicalSection(functions) => {
+                for function in functions {
+                    self.canonical(&function?)?;
+                }
+            }
+            Payload::ComponentExportSection(exports) => {
+                for export in exports {
+                    let export = export?;
+                    let item = self.item(export.kind, export.index)?;
+                    self.export(export.name.name, export.kind, item)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn open(&mut self) -> Result<()> {
+        check_depth(self.outer.len())?;
+        self.outer.push(std::mem::take(&mut self.scope));
+        Ok(())
+    }
+
+    /// Leaves the current scope, and returns an instance with the scope's exports.
+    fn close(&mut self) -> Result<Item<'a>> {
+        let outer = self.outer.pop().unwrap_or_default();
+        Item::instance(std::mem::replace(&mut self.scope, outer).exports)
+    }
+
+    fn spend(&mut self, parts: u64) -> Result<()> {
+        self.parts += parts;
+        check_parts(self.parts)
+    }
+
+    fn space(&mut self, kind: Kind) -> Result<&mut Vec<Item<'a>>> {
+        Ok(match kind {
+            Kind::Func => &mut self.scope.functions,
+            Kind::Type => &mut self.scope.types,
+            Kind::Instance => &mut self.scope.instances,
+            Kind::Module | Kind::Component | Kind::Value => return Err(passed_on_error(kind)),
+        })
+    }
+
+    fn item(&mut self, kind: Kind, index: u32) -> Result<Item<'a>> {
+        self.space(kind)?.get(index as usize).cloned().context(MISSING)
+    }
+
+    fn push(&mut self, kind: Kind, item: Item<'a>) -> Result<()> {
+        self.spend(item.parts)?;
+        self.space(kind)?.push(item);
+        Ok(())
+    }
+
+    fn export(&mut self, name: &'a str, kind: Kind, item: Item<'a>) -> Result<()> {
+        self.scope.exports.insert(name, item.clone());
+        self.push(kind, item)
+    }
+
+    fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
+        let ComponentImport { name, ty } = import;
+        if let ComponentTypeRef::Module(_) = ty {
+            // The import audit rejects module imports later, with a better message. The maximum cost here only prevents
+            // instantiating the module.
+            self.scope.modules.push(PARTS_MAX);
+            return Ok(());
+        }
+        // The supplied argument may be larger than the declared type of the import.
+        let item = match given.get(name.name) {
+            Some(item) => item.clone(),
+            None => self.declared(&ty)?,
+        };
+        self.push(ty.kind(), item)
+    }
+
+    fn alias(&mut self, alias: &ComponentAlias<'a>) -> Result<()> {
+        match alias {
+            ComponentAlias::InstanceExport { kind, instance_index, name } => {
+                let instance = self.item(Kind::Instance, *instance_index)?;
+                self.push(*kind, instance.exports.get(name).cloned().context(MISSING)?)
+            }
+            ComponentAlias::Outer { kind: ComponentOuterAliasKind::Type, count, index } => {
+                let scope = match *count as usize {
+                    0 => Some(&self.scope),
+                    count => self.outer.len().checked_sub(count).and_then(|at| self.outer.get(at)),
+                };
+                let item = scope.and_then(|scope| scope.types.get(*index as usize)).cloned();
+                self.push(Kind::Type, item.context(MISSING)?)
+            }
+            ComponentAlias::Outer { kind: ComponentOuterAliasKind::CoreModule, .. } => {
+                Err(passed_on_error(Kind::Module))
+            }
+            ComponentAlias::Outer { kind: ComponentOuterAliasKind::Component, .. } => {
+                Err(passed_on_error(Kind::Component))
+            }
+            ComponentAlias::Outer { kind: ComponentOuterAliasKind::CoreType, .. }
+            | ComponentAlias::CoreInstanceExport { .. } => self.spend(1),
+        }
+    }
+
+    fn core_instance(&mut self, instance: &Instance<'a>) -> Result<()> {
+        let imports = match instance {
+            Instance::Instantiate { module_index, .. } => {
+                self.scope.modules.get(*module_index as usize).copied().context(MISSING)?
+            }
+            Instance::FromExports(_) => 0,
+        };
+        self.spend(1 + imports)
+    }
+
+    fn instance(&mut self, instance: &ComponentInstance<'a>) -> Result<Item<'a>> {
+        let mut items = BTreeMap::new();
+        match instance {
+            ComponentInstance::Instantiate { component_index, args } => {
+                let component = self.scope.components.get(*component_index as usize).copied().context(MISSING)?;
+                self.spend(INSTANCE_PARTS)?;
+                for arg in args.iter() {
+                    let item = self.item(arg.kind, arg.index)?;
+                    self.spend(item.parts)?;
+                    items.insert(arg.name, item);
+                }
+                self.component(component, &items)
+            }
+            ComponentInstance::FromExports(exports) => {
+                for export in exports.iter() {
+                    items.insert(export.name.name, self.item(export.kind, export.index)?);
+                }
+                Item::instance(items)
+            }
+        }
+    }
+
+    fn canonical(&mut self, function: &CanonicalFunction) -> Result<()> {
+        match function {
+            CanonicalFunction::Lift { type_index, .. } => {
+                let ty = self.item(Kind::Type, *type_index)?;
+                self.push(Kind::Func, ty)
+            }
+            CanonicalFunction::Lower { func_index, .. } => {
+                let function = self.item(Kind::Func, *func_index)?;
+                self.spend(function.parts)
+            }
+            _ => self.spend(1),
+        }
+    }
+
+    fn define(&mut self, ty: &ComponentType<'a>) -> Result<Item<'a>> {
+        match ty {
+            ComponentType::Defined(ty) => self.made_of(&members(ty)),
+            ComponentType::Func(function) => {
+                let params = function.params.iter().map(|(_, ty)| Some(*ty));
+                self.made_of(&params.chain([function.result]).collect::<Vec<_>>())
+            }
+            ComponentType::Resource { .. } => Item::of(&[]),
+            ComponentType::Instance(declarations) => {
+                self.open()?;
+                for declaration in declarations.iter() {
+                    self.declare(declaration)?;
+                }
+                self.close()
+            }
+            ComponentType::Component(_) => Err(passed_on_error(Kind::Component)),
+        }
+    }
+
+    fn declare(&mut self, declaration: &InstanceTypeDeclaration<'a>) -> Result<()> {
+        match declaration {
+            InstanceTypeDeclaration::CoreType(_) => Ok(()),
+            InstanceTypeDeclaration::Type(ty) => {
+                let item = self.define(ty)?;
+                self.push(Kind::Type, item)
+            }
+            InstanceTypeDeclaration::Alias(alias) => self.alias(alias),
+            InstanceTypeDeclaration::Export { name, ty } => {
+                let item = self.declared(ty)?;
+                self.export(name.name, ty.kind(), item)
+            }
+        }
+    }
+
+    /// Returns the item that the declared type of an import or export describes.
+    fn declared(&mut self, ty: &ComponentTypeRef) -> Result<Item<'a>> {
+        match ty {
+            ComponentTypeRef::Func(index)
+            | ComponentTypeRef::Instance(index)
+            | ComponentTypeRef::Type(TypeBounds::Eq(index)) => self.item(Kind::Type, *index),
+            _ => Item::of(&[]),
+        }
+    }
+
+    fn made_of(&self, members: &[Option<ComponentValType>]) -> Result<Item<'a>> {
+        let mut items = Vec::with_capacity(members.len());
+        for member in members {
+            items.push(match member {
+                Some(ComponentValType::Type(index)) => Some(self.scope.types.get(*index as usize).context(MISSING)?),
+                Some(ComponentValType::Primitive(_)) | None => None,
+            });
+        }
+        Item::of(&items)
+    }
+}
+
+/// The error for a module, component or value that is passed to another scope. This check could not track the cost of
+/// instantiating it there. No toolchain produces such plugins.
+fn passed_on_error(kind: Kind) -> Error {
+    anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
+}
+
+/// Returns the member types of `ty`, with `None` for each member that has a name but no type.
+fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
+    use ComponentDefinedType as Ty;
+    match ty {
+        Ty::Primitive(_) | Ty::Own(_) | Ty::Borrow(_) => Vec::new(),
+        Ty::Record(fields) => fields.iter().map(|(_, ty)| Some(*ty)).collect(),
+        Ty::Variant(cases) => cases.iter().map(|case| case.ty).collect(),
+        Ty::Tuple(types) => types.iter().map(|ty| Some(*ty)).collect(),
+        Ty::Flags(names) | Ty::Enum(names) => vec![None; names.len()],
+        Ty::List(ty) | Ty::FixedLengthList(ty, _) | Ty::Option(ty) => vec![Some(*ty)],
+        Ty::Map(key, value) => vec![Some(*key), Some(*value)],
+        Ty::Result { ok, err } => vec![*ok, *err],
+        Ty::Future(ty) | Ty::Stream(ty) => vec![*ty],
+    }
+}
+
+/// Splits `length` bytes off the front of `rest`.
+fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8]> {
+    let (front, after) = rest.split_at_checked(length).context("it ends too early")?;
+    *rest = after;
+    Ok(front)
+}
+
+fn count_imports(module: &[u8]) -> Result<u64> {
+    for payload in Parser::new(0).parse_all(module) {
+        if let Payload::ImportSection(imports) = payload? {
+            return Ok(imports.into_imports().count() as u64);
+        }
+    }
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check;
+    use mks_guest_sdk::codec::Writer;
+
+    const HEADER: &[u8] = b"\0asm\x0d\0\x01\0";
+
+    fn section(id: u8, content: &[u8]) -> Vec<u8> {
+        let mut out = Writer::default();
+        out.byte(id).bytes(content);
+        out.finish()
+    }
+
+    fn checked(text: &str) -> Result<(), String> {
+        let component = wat::parse_str(text).unwrap_or_else(|error| panic!("{error}\n{text}"));
+        check(&component).map_err(|error| error.to_string())
+    }
+
+    fn assert_refused(text: &str, why: &str) {
+        let refused = checked(text).expect_err("the component exceeds a limit");
+        assert!(refused.contains(why), "`{refused}` does not say `{why}`");
+    }
+
+    /// Builds `levels` nested components, each of which instantiates its inner component `instances` times.
+    fn nested(levels: usize, instances: usize) -> String {
+        let around = |inner: String, level: usize| {
+            let instances = format!("(instance (instantiate $c{level}))").repeat(instances);
+            format!("(component $c{} {inner} {instances})", level + 1)
+        };
+        (0..levels).fold("(component $c0)".to_owned(), around)
+    }
+
+    /// Builds a component with `length` definitions, each of which refers to the previous definition.
+    fn chain(length: usize, first: &str, next: impl Fn(usize, usize) -> String) -> String {
+        let rest: String = (1..length).map(|i| next(i, i - 1)).collect();
+        format!("(component {first} {rest})")
+    }
+
+    #[test]
+    fn instance_counts_multiply_across_nesting_levels() {
+        for (levels, instances) in [(1, 900), (2, 30), (20, 1)] {
+            assert_eq!(checked(&nested(levels, instances)), Ok(()), "{levels}, {instances}");
+        }
+        for (levels, instances) in [(2, 40), (3, 900)] {
+            assert_refused(&nested(levels, instances), "make fewer instances");
+        }
+    }
+
+    #[test]
+    fn an_item_that_is_referenced_twice_is_counted_twice() {
+        let types = |length| chain(length, "(type $t0 u8)", |i, one| format!("(type $t{i} (tuple $t{one} $t{one}))"));
+        let instances = |length| {
+            let next =
+                |i, one| format!(r#"(instance $i{i} (export "a" (instance $i{one})) (export "b" (instance $i{one})))"#);
+            chain(length, "(instance $i0)", next)
+        };
+        for text in [types(12), instances(12)] {
+            assert_eq!(checked(&text), Ok(()));
+        }
+        for text in [types(40), instances(40)] {
+            assert_refused(&text, "parts once");
+        }
+    }
+
+    #[test]
+    fn deep_nesting_is_rejected_before_the_parser_recurses() {
+        let instances = |i, one| format!(r#"(instance $i{i} (export "a" (instance $i{one})))"#);
+        assert_refused(&chain(150, "(instance $i0)", instances), "make it flatter");
+        // The text parser can't nest this deeply, so the next cases are binary. First, nested instance types:
+        let types = [&[1_u8][..], &[0x42, 1, 1].repeat(5_000), &[0x42, 0]].concat();
+        let types = [HEADER, &section(7, &types)].concat();
+        // Nested components, each of which instantiates its inner component:
+        let around = |inner: Vec<u8>, _| [HEADER, &section(4, &inner), &section(5, &[1, 0, 0, 0])].concat();
+        let components = (0..150).fold(HEADER.to_vec(), around);
+        for component in [types, components] {
+            let refused = check(&component).expect_err("it is too deep").to_string();
+            assert!(refused.contains("make it flatter"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn the_number_of_nested_modules_and_components_is_limited() {
+        assert_eq!(checked(&format!("(component {})", "(core module)".repeat(1_000))), Ok(()));
+        assert_refused(&format!("(component {})", "(core module)(component)".repeat(501)), "link them");
+    }
+
+    #[test]
+    fn a_component_that_stubs_out_system_imports_is_accepted() {
+        // JavaScript plugins have this structure.
+        let text = r#"(component
+            (component $system
+                (core module $m (func (export "f")))
+                (core instance $i (instantiate $m))
+                (func $f (canon lift (core func $i "f")))
+                (component $shim (import "f" (func $f)) (export "now" (func $f)))
+                (instance $clock (instantiate $shim (with "f" (func $f))))
+                (export "clock" (instance $clock)))
+            (component $plugin
+                (import "clock" (instance $clock (export "now" (func))))
+                (alias export $clock "now" (func $now))
+                (export "run" (func $now)))
+            (instance $s (instantiate $system))
+            (alias export $s "clock" (instance $clock))
+            (instance $p (instantiate $plugin (with "clock" (instance $clock))))
+            (alias export $p "run" (func $run))
+            (export "run" (func $run)))"#;
+        assert_eq!(checked(text), Ok(()));
+    }
+
+    #[test]
+    fn components_can_be_instantiated_only_where_they_are_defined() {
+        let text = "(component $all (component $c) (component $d (alias outer $all $c (component $e)))
+            (instance (instantiate $d)))";
+        assert_refused(text, "passes a component on");
+    }
+}

@@ -1,0 +1,154 @@
+//! Syncs fjall's journal through separate file descriptors: in the background, and for durable writes.
+//!
+//! fjall blocks its writers while it syncs the journal, at each memtable flush and each journal rotation. After many
+//! unsynced writes, that fsync takes about 100 ms. So a thread syncs the newest journal as it grows, without blocking
+//! writers. RocksDB does the same with `wal_bytes_per_sync`.
+//!
+//! Linux reports a write-back error only once per open file. On fjall's descriptor, a worker may consume the error, and
+//! it poisons the database only after it has unlocked the journal. A sync that waited for that lock would then succeed
+//! although its data is lost. So durable writes sync a separate descriptor, which gets its own report of the error.
+
+use super::journal;
+use crate::failure::Failure;
+use crate::mutex::lock;
+use mks_logic::port::StoreError;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+
+/// Unsynced bytes in the journal at which a background sync starts.
+const UNSYNCED_MAX: u64 = 2 << 20;
+
+/// Syncs fjall's newest journal without taking fjall's journal lock.
+pub(super) struct JournalSync {
+    directory: PathBuf,
+    /// The journal that was newest at the last sync. The lock is held during an fsync, because Linux would report an
+    /// error to only one of two concurrent calls.
+    newest: Mutex<Option<(PathBuf, File)>>,
+    unsynced: AtomicU64,
+    failure: Failure,
+    /// Wakes the background thread. `None` only during `drop`.
+    wake: Option<SyncSender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl JournalSync {
+    /// Starts the thread that syncs the journals in `directory` in the background.
+    pub(super) fn start(directory: &Path, failure: Failure) -> io::Result<Self> {
+        let mut newest = None;
+        switch_to_newest(directory, &mut newest)?;
+        let (wake, woken) = sync_channel(1);
+        let followed = directory.to_owned();
+        let thread = failure.spawn("journal-trail", move || follow(&followed, &woken))?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            newest: Mutex::new(newest),
+            unsynced: AtomicU64::new(0),
+            failure,
+            wake: Some(wake),
+            thread: Some(thread),
+        })
+    }
+
+    /// Counts `bytes` as written, and starts a background sync when enough have accumulated.
+    ///
+    /// Returns a fatal error if an earlier background sync has failed, because the kernel may have dropped the dirty
+    /// pages.
+    pub(super) fn wrote(&self, bytes: u64) -> Result<(), StoreError> {
+        if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNSYNCED_MAX {
+            self.unsynced.store(0, Ordering::Relaxed);
+            // If the channel is full, a sync is already pending and will cover these bytes.
+            let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
+        }
+        self.failure.check()
+    }
+
+    /// Makes all earlier writes to the journal durable. Any error stops the store.
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        let mut newest = lock(&self.newest);
+        let synced = switch_to_newest(&self.directory, &mut newest)
+            .and_then(|()| newest.as_ref().map_or(Ok(()), |(_, journal)| journal.sync_data()));
+        if let Err(e) = synced {
+            self.failure.set(not_written(&e));
+        }
+        self.unsynced.store(0, Ordering::Relaxed);
+        self.failure.check()
+    }
+}
+
+impl Drop for JournalSync {
+    fn drop(&mut self) {
+        self.wake = None;
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn follow(directory: &Path, woken: &Receiver<()>) -> Result<(), String> {
+    woken.iter().try_for_each(|()| write_back(directory)).map_err(|e| not_written(&e))
+}
+
+fn not_written(error: &io::Error) -> String {
+    format!("fjall's journal could not be written back: {error}")
+}
+
+/// Syncs the newest journal. fjall has synced the older journals when it rotated them.
+fn write_back(directory: &Path) -> io::Result<()> {
+    let Some((_, newest)) = journal::list(directory)?.pop() else { return Ok(()) };
+    open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
+}
+
+/// Points `newest` at the newest journal. After a rotation, this first syncs the previous journal again: fjall's own
+/// fsync of it may have missed an error that was already reported on fjall's descriptor.
+fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
+    let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
+    if newest.as_ref().is_some_and(|(known, _)| *known == path) {
+        return Ok(());
+    }
+    if let Some((_, before)) = newest {
+        before.sync_data()?;
+    }
+    *newest = open(&path)?.map(|journal| (path, journal));
+    Ok(())
+}
+
+/// Opens a journal. Returns `None` if fjall has just deleted it; its entries are then flushed, and a newer journal
+/// exists.
+fn open(path: &Path) -> io::Result<Option<File>> {
+    match File::open(path) {
+        Ok(journal) => Ok(Some(journal)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_journal_is_synced_in_the_background_and_an_error_is_fatal() {
+        let directory = tempfile::tempdir().expect("a directory");
+        assert!(write_back(directory.path()).is_ok(), "no journal yet");
+        std::fs::write(directory.path().join("1.jnl"), "older").expect("a file");
+        let trail = JournalSync::start(directory.path(), Failure::default()).expect("a thread");
+        trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold");
+        trail.sync().expect("the journal can be synced");
+        trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold again after the sync");
+        // A socket with the name of a journal makes the sync fail.
+        std::os::unix::net::UnixListener::bind(directory.path().join("2.jnl")).expect("a socket");
+        // This write starts the background sync, and may already return its error.
+        let _ = trail.wrote(1);
+        let begin = std::time::Instant::now();
+        while trail.wrote(0).is_ok() {
+            assert!(begin.elapsed().as_secs() < 30, "the newest journal was never synced");
+            std::thread::yield_now();
+        }
+        assert!(matches!(trail.wrote(0), Err(StoreError::Fatal(why)) if why.contains("written back")));
+        std::fs::remove_file(directory.path().join("2.jnl")).expect("a socket");
+        assert!(trail.sync().is_err(), "the failure is permanent");
+    }
+}

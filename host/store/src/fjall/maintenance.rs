@@ -1,0 +1,113 @@
+//! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`super::trash`]),
+//! and run overdue compactions ([`super::compactor`]).
+
+use super::compactor;
+use super::journal;
+use super::trash::Trash;
+use super::write_back::WriteBack;
+use crate::failure::Failure;
+use fjall::{AbstractTree as _, Database, Keyspace};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Polling interval of the helper threads while they have work (`BUSY`), and while they have none (`IDLE`).
+const BUSY_PERIOD: Duration = Duration::from_millis(2);
+const IDLE_PERIOD: Duration = Duration::from_millis(250);
+
+/// Owns the helper threads of one fjall database. Dropping it stops and joins them.
+pub(super) struct Maintenance {
+    keyspaces: Vec<Keyspace>,
+    /// Number of table files that fjall had started as of the last commit.
+    begun: AtomicU64,
+    /// Dropping `wake` and `running` stops the threads. Both are `None` only during `drop`.
+    wake: Option<SyncSender<()>>,
+    running: Option<Sender<()>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Maintenance {
+    pub(super) fn start(
+        directory: &Path,
+        database: &Database,
+        keyspaces: Vec<Keyspace>,
+        files: Arc<WriteBack>,
+        failure: &Failure,
+    ) -> io::Result<Self> {
+        let ((wake, woken), (hold, to_hold), (running, stopped)) = (sync_channel(1), channel(), channel());
+        let next = keyspaces.iter().map(|keyspace| (keyspace.clone(), keyspace.tree.next_table_id())).collect();
+        let (directory, database, trees) = (directory.to_owned(), database.clone(), keyspaces.clone());
+        let threads = vec![
+            failure.spawn("table-trail", move || {
+                follow_tables(next, &files, &woken, &hold);
+                io::Result::Ok(())
+            })?,
+            failure.spawn("trash", move || empty_trash(&directory, &to_hold))?,
+            failure.spawn("compactor", move || compactor::run(&database, &trees, &stopped))?,
+        ];
+        Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
+    }
+
+    /// Wakes the write-back thread if fjall has started a new table file. Called after each commit.
+    pub(super) fn committed(&self) {
+        let begun = self.keyspaces.iter().map(|keyspace| keyspace.tree.next_table_id()).sum();
+        if self.begun.swap(begun, Ordering::Relaxed) != begun {
+            // If the channel is full, a wake-up is already pending.
+            let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
+        }
+    }
+}
+
+impl Drop for Maintenance {
+    fn drop(&mut self) {
+        (self.wake, self.running) = (None, None);
+        for thread in self.threads.drain(..) {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Finds new table files, writes them back as they grow, and sends their paths to the trash thread.
+///
+/// `next` pairs each keyspace with the id of its first table file that this thread has not seen yet.
+fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<PathBuf>) {
+    let mut period = IDLE_PERIOD;
+    while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
+        for (keyspace, next) in &mut next {
+            let end = keyspace.tree.next_table_id();
+            for number in std::mem::replace(next, end)..end {
+                let path = keyspace.path().join("tables").join(number.to_string());
+                files.follow(path.clone());
+                let _ = hold.send(path);
+            }
+        }
+        period = if files.catch_up() { BUSY_PERIOD } else { IDLE_PERIOD };
+    }
+}
+
+fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> {
+    let (mut trash, mut new, mut collected) = (Trash::default(), Vec::new(), Instant::now());
+    let mut pause = IDLE_PERIOD;
+    loop {
+        match to_hold.recv_timeout(pause) {
+            Ok(path) => new.push((Instant::now(), path)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+        }
+        if collected.elapsed() >= IDLE_PERIOD {
+            // fjall assigns a table id shortly before it creates the file, so new paths wait one round before they are
+            // opened.
+            new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
+            journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
+            trash.collect()?;
+            collected = Instant::now();
+        }
+        // Pause as long as the truncation took, which leaves at least half of the disk's time to other I/O.
+        let begun = Instant::now();
+        pause = if trash.free_piece() { begun.elapsed().max(BUSY_PERIOD) } else { IDLE_PERIOD };
+    }
+}

@@ -1,0 +1,113 @@
+//! Monitors free disk space, and rejects writes with `Full` while the engine still has space for flushes and
+//! compactions.
+
+use mks_logic::port::{DiskSpace, FreeSpace, StoreError};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+
+/// Free space is checked after this many bytes of batches, and for every batch while it is below the reserve.
+const CHECK_EVERY_BYTES: u64 = 1 << 20;
+
+/// Free space is also checked when the last check is this old, because other programs write to the disk too.
+const CHECK_EVERY_MS: u64 = 250;
+
+/// The class of a write, which decides how much of the disk reserve the write may use.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum SpaceClass {
+    /// The epoch log and the node's own metadata, which are small and needed to start. They may use all but 1/64 of the
+    /// reserve. That rest prevents a partial write, after which the engine would accept no further writes.
+    Essential,
+    /// Writes that are needed to free space, such as dropping a moved partition or purging tombstones. They may use
+    /// half of the reserve.
+    Cleanup,
+    /// Records and hints. They may not use the reserve.
+    Data,
+}
+
+#[derive(Debug)]
+pub(crate) struct SpaceMonitor {
+    directory: PathBuf,
+    reserve: u64,
+    opened: Instant,
+    /// Time of the last check of free space, in milliseconds since `opened`.
+    checked_ms: AtomicU64,
+    /// Bytes of batches since the last check of free space.
+    unchecked_bytes: AtomicU64,
+    /// Whether free space was below the reserve at the last check.
+    short: AtomicBool,
+}
+
+impl SpaceMonitor {
+    /// Keeps `reserve` bytes free on the file system of `directory`.
+    pub(crate) fn new(directory: PathBuf, reserve: u64) -> Self {
+        let (checked_ms, unchecked_bytes) = (AtomicU64::new(0), AtomicU64::new(CHECK_EVERY_BYTES));
+        Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short: AtomicBool::new(false) }
+    }
+
+    /// Checks that the disk has enough free space for a batch of this size and class.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] if it has not, and [`StoreError::Io`] if the free space can't be read.
+    pub(crate) fn admit(&self, bytes: u64, class: SpaceClass) -> Result<(), StoreError> {
+        let unchecked_bytes = self.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let now_ms = self.opened.elapsed().as_millis() as u64;
+        let is_fresh = now_ms < self.checked_ms.load(Ordering::Relaxed) + CHECK_EVERY_MS;
+        if unchecked_bytes < CHECK_EVERY_BYTES && is_fresh && !self.short.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.unchecked_bytes.store(0, Ordering::Relaxed);
+        self.checked_ms.store(now_ms, Ordering::Relaxed);
+        let free = self.free()?;
+        self.short.store(free < self.reserve, Ordering::Relaxed);
+        let needed = match class {
+            SpaceClass::Data => self.reserve,
+            SpaceClass::Cleanup => self.reserve / 2,
+            SpaceClass::Essential => self.reserve / 64,
+        };
+        if free < needed {
+            let (reserve, directory) = (self.reserve, self.directory.display());
+            return Err(StoreError::Full(format!(
+                "{free} bytes are free in {directory}, and the store needs a reserve of {reserve}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
+    pub(crate) fn level(&self) -> FreeSpace {
+        match self.free() {
+            // The threshold is well below the limit of cleanup writes, because free space may reach that limit before
+            // the engine has reclaimed any.
+            Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
+            Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
+            _ => FreeSpace::Enough,
+        }
+    }
+
+    /// The free space and the reserve, or `None` if the free space can't be read.
+    pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
+        self.free().ok().map(|free_bytes| DiskSpace { free_bytes, reserve_bytes: self.reserve })
+    }
+
+    /// Whether free space is below the reserve right now. Returns false if the free space can't be read.
+    pub(crate) fn is_below_reserve(&self) -> bool {
+        self.free().is_ok_and(|free| free < self.reserve)
+    }
+
+    /// Whether free space was below the reserve at the last check by [`Self::admit`].
+    pub(crate) fn was_below_reserve(&self) -> bool {
+        self.short.load(Ordering::Relaxed)
+    }
+
+    /// Free space of the file system, bytes.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`] if `statvfs` fails.
+    pub(crate) fn free(&self) -> Result<u64, StoreError> {
+        let directory = self.directory.display();
+        let disk = rustix::fs::statvfs(&self.directory)
+            .map_err(|e| StoreError::Io(format!("the free space of {directory} can't be read: {e}")))?;
+        Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+}

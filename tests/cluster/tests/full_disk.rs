@@ -1,0 +1,91 @@
+//! Full disks, simulated with small tmpfs mounts.
+
+use crate::rebalancing::{joined, node};
+use mks_client::Client;
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, skipped};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The reserve, the engine's journals, which take up to 192 MiB, and a little more.
+const DISK: &str = "size=560M";
+/// The smallest allowed memtable and disk reserve.
+const STORAGE: &str = "options = { memtable = \"1 MiB\" }\nreserve_bytes = 268_435_456";
+const VALUE_BYTES: usize = 64 << 10;
+
+/// A tmpfs mount that is unmounted on drop.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(at: &Path) -> Result<Self, String> {
+        std::fs::create_dir_all(at).map_err(|e| e.to_string())?;
+        let mut mount = Command::new("mount");
+        let output = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(at).output().map_err(|e| e.to_string())?;
+        if output.status.success() { Ok(Self(at.to_owned())) } else { Err("mounting a tmpfs needs root".into()) }
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+/// Pseudo-random text without repetitions, which the engine can't compress.
+fn noise(seed: u64) -> String {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut text = Vec::with_capacity(VALUE_BYTES);
+    while text.len() < VALUE_BYTES {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        // Eight of the 64 characters from `0` on.
+        text.extend_from_slice(&((state & 0x3f3f_3f3f_3f3f_3f3f) + 0x3030_3030_3030_3030).to_le_bytes());
+    }
+    String::from_utf8(text).unwrap()
+}
+
+async fn put(client: &Client, number: u64) -> Result<(), String> {
+    client.put_text(&format!("key-{number}"), &noise(number)).await.map(drop).map_err(|failure| failure.to_string())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
+    let mut cluster = Cluster::empty();
+    let mut disks = Vec::new();
+    for id in 1..=3 {
+        let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
+        let data = cluster.add(id, &setup.with(STORAGE)).data_dir();
+        if id > 1 {
+            match SmallDisk::mount(&data) {
+                Ok(disk) => disks.push(disk),
+                Err(why) => return skipped("nodes_with_full_disks_can_be_replaced_by_larger_ones", &why),
+            }
+        }
+        cluster.node_mut(id).start();
+    }
+    cluster.wait_ready();
+    let client = cluster.node(1).client();
+    let mut written = 0;
+    let refused = loop {
+        match put(&client, written).await {
+            Ok(()) => written += 1,
+            Err(message) => break message,
+        }
+        assert!(written < 10_000, "the disks never run full");
+    };
+    assert!(refused.contains("disk is full"), "{refused}");
+    let warnings = cluster.node(2).client().status().await.expect("the full node still serves").warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("is almost full")), "{warnings:?}");
+
+    joined(&mut cluster, 4).await;
+    joined(&mut cluster, 5).await;
+    node(&cluster, &["accept", "4", "5"]).await;
+    node(&cluster, &["leave", "2", "3"]).await;
+    for number in written..written + 100 {
+        put(&client, number).await.expect("two of three owners have free space");
+    }
+    for number in (0..written).step_by(97) {
+        let found = client.get_text(&format!("key-{number}")).await.expect("all owners are up");
+        assert!(found == Some(noise(number)), "key-{number}");
+    }
+}

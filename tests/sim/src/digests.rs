@@ -1,0 +1,31 @@
+//! The anti-entropy digests of a simulated process.
+
+use mks_logic::index::digest::{DigestTable, HoldsDigests};
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::port::{Store, StoreError};
+use std::sync::{Mutex, PoisonError};
+
+/// A [`DigestTable`] behind a lock.
+#[derive(Debug, Default)]
+pub struct SharedDigests(Mutex<DigestTable>);
+
+impl SharedDigests {
+    /// Loads the digests from `store`, as a process does at every start.
+    ///
+    /// # Errors
+    /// If the store fails to read or write.
+    pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
+        DigestTable::open(store, keyspaces).map(|table| Self(Mutex::new(table)))
+    }
+
+    /// Updates the replication factor of each keyspace.
+    pub fn set_replication(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
+        self.with_digests(|table| table.set_keyspaces(keyspaces));
+    }
+}
+
+impl HoldsDigests for SharedDigests {
+    fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
+        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -1,0 +1,36 @@
+//! Checks that the metadata cache of a process matches the records on its disk.
+
+use super::{Invariant, Verdict};
+use crate::log::PARTITION_BITS;
+use crate::sim_state::SimState;
+use mks_logic::model::id::{Key, NodeId};
+use mks_logic::protocol::job::WriteJob;
+
+#[derive(Debug, Default)]
+pub(super) struct MetaCache;
+
+fn check_key(sim: &SimState, node: NodeId, key: &Key) -> Verdict {
+    let engine_key = key.engine_key(PARTITION_BITS);
+    let disk = &sim.machine(node).disk;
+    match disk.cached_digest(&engine_key) {
+        Some(digest) if !disk.is_stopped() && digest != disk.record(&engine_key).digest() => {
+            Err(format!("{node} caches metadata of {key:?} that differs from its disk"))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Invariant for MetaCache {
+    fn name(&self) -> &'static str {
+        "meta-cache"
+    }
+
+    fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
+        group.iter().try_for_each(|job| check_key(sim, node, &job.key))
+    }
+
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let of = |id: NodeId| sim.keys.iter().try_for_each(|key| check_key(sim, id, key));
+        sim.machines.iter().filter(|m| m.node.is_some()).try_for_each(|m| of(m.id))
+    }
+}

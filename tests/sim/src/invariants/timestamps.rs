@@ -1,0 +1,84 @@
+//! Checks the order of timestamps in last-write-wins keyspaces.
+//!
+//! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
+//! - The synced timestamp of a record on an owner never decreases.
+//!
+//! Sloppy writes that counted hints are exempt: they reached no quorum of owners, so only clocks order them.
+
+use super::{Invariant, Replied, Verdict};
+use crate::log::PARTITION_BITS;
+use crate::sim_state::SimState;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::{Job, MoveJob, MoveWork, WriteJob};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(super) struct Timestamps {
+    /// The latest synced timestamp, by owner and engine key.
+    synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
+    /// For each key index: the time of each acknowledgement, and the highest acknowledged timestamp until then. Both
+    /// ascend.
+    acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
+}
+
+impl Invariant for Timestamps {
+    fn name(&self) -> &'static str {
+        "timestamps"
+    }
+
+    fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        for effect in effects {
+            // A node may delete a partition that it no longer owns.
+            if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
+                self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+            return Ok(());
+        }
+        for job in group {
+            let key = job.key.engine_key(PARTITION_BITS);
+            let disk = &sim.machine(node).disk;
+            // Corruption and the drop of a keyspace both remove versions.
+            if disk.was_corrupted(&key) || sim.log.state.is_dropped(job.key.keyspace) {
+                continue;
+            }
+            let latest = disk.synced_record(&key).latest().unwrap_or_default();
+            let known = self.synced.entry((node, key)).or_default();
+            let position = sim.keys.iter().position(|key| *key == job.key);
+            if latest < *known && !position.is_some_and(|at| sim.is_purged(at, *known)) {
+                return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.key));
+            }
+            *known = latest;
+        }
+        Ok(())
+    }
+
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+            return Ok(());
+        }
+        for (at, key, reply) in &replied.parts {
+            let Ok(Answer::Written { written, hints: 0, .. }) = reply else { continue };
+            let event = &sim.history.events[*at];
+            let acked = self.acked.entry(*key).or_default();
+            let before = acked.partition_point(|(when, _)| *when < event.began);
+            if let Some((_, above)) = before.checked_sub(1).map(|i| acked[i]).filter(|(_, above)| above >= written) {
+                let key = &sim.keys[*key];
+                return Err(format!("{key:?}: {written:?} is acknowledged, {above:?} was before it began"));
+            }
+            if event.ended.is_some() {
+                let latest = acked.last().map_or(Hlc::ZERO, |(_, latest)| *latest).max(*written);
+                acked.push((sim.now_us, latest));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! The state of a run that invariants can inspect.
+
+use crate::history::History;
+use crate::log::Log;
+use crate::machine::Machine;
+use crate::plan::Plan;
+use crate::rng::Rng;
+use mks_logic::cluster::{MemberState, State};
+use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::node::Node;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The phase of a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Phase {
+    /// Clients send requests while faults are injected.
+    Safety,
+    /// Faults have ended, and the cluster recovers.
+    Recovery,
+    /// All requests must succeed.
+    Liveness,
+}
+
+/// The state of a run that invariants can inspect.
+#[derive(Debug)]
+pub struct SimState {
+    /// Simulated true time, in microseconds.
+    pub now_us: u64,
+    pub plan: Plan,
+    pub phase: Phase,
+    /// Indexed by node id minus 1.
+    pub machines: Vec<Machine>,
+    /// The epoch log.
+    pub log: Log,
+    /// The cluster state at the start of the run.
+    pub initial_state: Arc<State>,
+    /// All keys that the workload uses.
+    pub keys: Vec<Key>,
+    pub history: History,
+    /// The number of requests without a reply at the end of the run.
+    pub waiting: usize,
+    /// The number of watchers that did not catch up after the faults.
+    pub watchers_behind: usize,
+    /// A member was declared dead, so the data on its disk counts as lost.
+    pub node_lost: bool,
+    /// The clocks of several machines have been far ahead. Some nodes may not have noticed the correction.
+    pub many_ahead: bool,
+    /// The lowest W that a keyspace of the workload has had.
+    pub w_min: u8,
+    /// The part of `now_us` that was skipped without any event.
+    pub skipped_us: u64,
+    /// The timestamp of the latest purged tombstone, by index into `keys`.
+    pub purged: BTreeMap<usize, Hlc>,
+    /// The epoch that the GC watermark of every partition must reach at the end of the run.
+    pub gc_goal: Option<Epoch>,
+    /// The time at which faults ended; `u64::MAX` until then.
+    pub healed_us: u64,
+    /// The time at which the final reads of every key through every node began; `u64::MAX` until then.
+    pub final_reads_us: u64,
+}
+
+impl SimState {
+    /// The owners of a key in the latest state of the epoch log. During a move, these are the old and the new owners.
+    #[must_use]
+    pub fn owners(&self, key: &Key) -> Vec<NodeId> {
+        let state = &self.log.state;
+        state.owners_of(key.place(state.partition_bits).partition, key.keyspace).all()
+    }
+
+    /// Whether a purged tombstone supersedes the write with timestamp `written`. `key` is an index into `keys`.
+    #[must_use]
+    pub fn is_purged(&self, key: usize, written: Hlc) -> bool {
+        self.purged.get(&key).is_some_and(|purged| written <= *purged)
+    }
+
+    /// The machines that are in service, including crashed machines that will restart.
+    pub fn present(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| !machine.gone)
+    }
+
+    /// Picks a running node that has the current release.
+    pub(crate) fn any_upgraded(&self, rng: &mut Rng) -> Option<NodeId> {
+        let upgraded = self.present().filter(|machine| machine.node.is_some() && machine.level > 0);
+        let nodes: Vec<NodeId> = upgraded.map(|machine| machine.id).collect();
+        (!nodes.is_empty()).then(|| rng.pick(&nodes))
+    }
+
+    /// Checks that all requested membership changes and all moves are complete on every node.
+    ///
+    /// # Errors
+    /// Describes the change or the node that is still pending.
+    pub fn check_stable(&self) -> Result<(), String> {
+        let state = &self.log.state;
+        if state.change.is_some() || state.has_pending_requests() || !state.wanted.is_empty() {
+            return Err(format!(
+                "{:?} is in progress, of {} requested changes {} are complete, and {:?} is wanted",
+                state.change, state.requested_changes, state.planned_changes, state.wanted
+            ));
+        }
+        if let Some((node, member)) = state.members.iter().find(|(_, member)| member.state == MemberState::Leaving) {
+            return Err(format!("{node} is still {}", member.state.name()));
+        }
+        if let Some(machine) = self.present().find(|machine| state.removed.contains_key(&machine.id)) {
+            return Err(format!("{} has not applied its own removal", machine.id));
+        }
+        for machine in self.present() {
+            let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
+            // Compare only the membership changes, because other entries are appended all the time.
+            let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
+            if behind || !moves.is_empty() {
+                return Err(format!("{} still moves {moves:?}", machine.id));
+            }
+        }
+        Ok(())
+    }
+
+    #[must_use]
+    pub fn machine(&self, id: NodeId) -> &Machine {
+        &self.machines[id.0 as usize - 1]
+    }
+}

@@ -1,0 +1,25 @@
+//! Short-lived keys, to test tombstone GC.
+//!
+//! Each key is written and deleted a few times through any node. The key is then unused until its tombstone is purged.
+//! A late copy of an old write therefore meets no newer version that would hide a resurrection.
+
+use super::Generator;
+use mks_logic::protocol::operation::Operation;
+
+/// The number of values that are written to a key before the workload moves to the next key.
+const VALUES: u64 = 3;
+
+pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
+    let written = *generator.serial;
+    let values = if generator.delete_once { 1 } else { VALUES };
+    let of = |value: u64| generator.keys[(value / values) as usize % generator.keys.len()].clone();
+    // The keys of the last written value and of the next value.
+    let (last, next) = (of(written.saturating_sub(1)), of(written));
+    match generator.rng.below(100) {
+        0..15 => Operation::Get { key: last },
+        15..25 => Operation::Get { key: generator.key() },
+        25..65 if generator.delete_once => Operation::Put { key: next, value: generator.value() },
+        25..55 => Operation::Put { key: next, value: generator.value() },
+        _ => Operation::Delete { key: last },
+    }
+}
