@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn opening_removes_a_corrupt_file_and_keeps_the_others() {
+    fn startup_removes_a_corrupt_file_and_keeps_the_others() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.insert(&component(1), b"code one");
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_corrupted_after_opening_is_a_cache_miss() {
+    fn a_file_corrupted_after_startup_is_a_cache_miss() {
         let home = tempfile::tempdir().expect("a directory");
         let (cache, _) = open(home.path(), "e1");
         cache.insert(&component(1), b"code one");

@@ -145,7 +145,7 @@ fn only_a_storage_engine_may_import_files() {
 }
 
 #[test]
-fn opening_a_store_without_its_engine_plugin_names_the_plugin() {
+fn a_store_without_its_engine_plugin_fails_and_names_the_plugin() {
     let (home, sandbox) = sandbox();
     let options = store_options(engine(&sandbox, &BITCASK, &[]), home.path());
     drop(open(&options).expect("a new one"));

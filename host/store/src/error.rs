@@ -53,7 +53,7 @@ pub enum OpenError {
         form: String,
     },
     /// The disk has too little free space to copy the store to another engine.
-    #[error("the disk has no room to copy {} from {found} to {asked}: the copy needs {needed} bytes and a reserve of \
+    #[error("the disk has no space to copy {} from {found} to {asked}: the copy needs {needed} bytes and a reserve of \
         {reserve} bytes, and {free} bytes are free. Nothing was copied; free some space, or go back to {found}",
         directory.display())]
     NoSpaceToSwap {

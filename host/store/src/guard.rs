@@ -75,7 +75,7 @@ impl Health {
         if disk.is_some_and(|disk| disk.space.is_below_reserve()) {
             return Err(StoreError::Full(why.clone()));
         }
-        let again = "the engine stopped writing when the disk was full, and now there is room";
+        let again = "the engine stopped writing when the disk was full, and now there is space";
         Err(self.stop(&StoreError::Fatal(again.to_owned())))
     }
 
@@ -88,7 +88,7 @@ impl Health {
         }
         let why = format!("the disk is full, and the engine has stopped writing: {why}");
         if self.read_only.set(why.clone()).is_ok() {
-            tracing::error!("{why}; this node only reads until there is room");
+            tracing::error!("{why}; this node only reads until there is space");
         }
         StoreError::Io(why)
     }

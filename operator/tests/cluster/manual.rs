@@ -4,7 +4,7 @@ use crate::harness::{install_operator, shell};
 
 #[test]
 #[ignore = "nightly"]
-fn the_commands_of_the_manual_work_as_they_stand() {
+fn the_commands_of_the_manual_work_as_written() {
     install_operator();
     let page = shell("cat docs/operations/kubernetes.md");
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);

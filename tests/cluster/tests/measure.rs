@@ -1,11 +1,11 @@
 //! Shared code of the measurements: the number of keys, and client latency at half load.
 //!
-//! `MKS_FIGURES_KEYS` and `MKS_FIGURES_LIMITS` apply to all measurements; see `docs/development/benchmarks.md`.
+//! `MKS_MEASURE_KEYS` and `MKS_MEASURE_LIMITS` apply to all measurements; see `docs/development/benchmarks.md`.
 
 use mks_tests_cluster::{Cluster, NodeSetup, mks_slow};
 use serde_json::Value;
 
-/// The default number of keys, with 1 KiB each. The full measurement uses `MKS_FIGURES_KEYS=1000000`.
+/// The default number of keys, with 1 KiB each. The full measurement uses `MKS_MEASURE_KEYS=1000000`.
 const KEYS: u64 = 50_000;
 /// The length of one measurement window.
 const WINDOW_SECONDS: u64 = 3;
@@ -13,14 +13,14 @@ const WINDOW_SECONDS: u64 = 3;
 const WINDOWS: usize = 3;
 
 pub(crate) fn keys() -> u64 {
-    let text = std::env::var("MKS_FIGURES_KEYS").ok();
-    text.map_or(KEYS, |text| text.parse().expect("MKS_FIGURES_KEYS is a number of keys"))
+    let text = std::env::var("MKS_MEASURE_KEYS").ok();
+    text.map_or(KEYS, |text| text.parse().expect("MKS_MEASURE_KEYS is a number of keys"))
 }
 
-/// The setup of a node. `MKS_FIGURES_LIMITS` adds lines to `[limits]`, separated by `;`, such as `sync_bytes_per_second
+/// The setup of a node. `MKS_MEASURE_LIMITS` adds lines to `[limits]`, separated by `;`, such as `sync_bytes_per_second
 /// = 100000000`.
 pub(crate) fn setup(first: bool) -> NodeSetup {
-    let limits = std::env::var("MKS_FIGURES_LIMITS").unwrap_or_default().replace(';', "\n");
+    let limits = std::env::var("MKS_MEASURE_LIMITS").unwrap_or_default().replace(';', "\n");
     let setup = if first { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
     setup.with(&format!("[limits]\n{limits}"))
 }

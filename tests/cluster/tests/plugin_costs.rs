@@ -42,7 +42,7 @@ async fn resident_mib(cluster: &Cluster) -> Vec<f64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
-async fn how_soon_a_plugin_is_armed_and_what_it_costs_while_nobody_asks_it() {
+async fn how_soon_a_plugin_is_armed_and_what_it_costs_while_idle() {
     let components = many().expect("this machine builds plugins");
     let cluster = Cluster::of(3);
     let armed_ms = |component: &PathBuf| done(&install(&cluster, 1, component))["ms"].as_u64().unwrap();

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 const KEYS: usize = 500;
 /// The number of keys that change while a node is down, in the large tests. The full measurement uses
-/// `MKS_MENDING_KEYS=100000`.
+/// `MKS_REPAIR_KEYS=100000`.
 const MANY: usize = 20_000;
 /// Items of one batch.
 const BATCH: usize = 1_000;
 
 fn many() -> usize {
-    let text = std::env::var("MKS_MENDING_KEYS").ok();
-    text.map_or(MANY, |text| text.parse().expect("MKS_MENDING_KEYS is a number of keys"))
+    let text = std::env::var("MKS_REPAIR_KEYS").ok();
+    text.map_or(MANY, |text| text.parse().expect("MKS_REPAIR_KEYS is a number of keys"))
 }
 
 fn name(i: usize) -> String {

@@ -48,7 +48,7 @@ targets! {
     record,
     stored,
     log,
-    #[cfg(feature = "node")] seal,
+    #[cfg(feature = "node")] datagram,
     #[cfg(feature = "node")] token,
     #[cfg(feature = "node")] frame,
     #[cfg(feature = "node")] node,

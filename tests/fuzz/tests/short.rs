@@ -41,7 +41,7 @@ survive! {
     a_record_round_trips_or_is_rejected: "record",
     stored_hints_and_digests_decode_or_are_detected_as_corrupt: "stored",
     entries_and_states_of_the_epoch_log_apply_or_are_refused: "log",
-    only_an_authentic_datagram_is_accepted: "seal",
+    only_an_authentic_datagram_is_accepted: "datagram",
     only_an_authentic_token_is_accepted: "token",
     a_peer_message_round_trips_or_is_rejected: "frame",
     no_frame_of_a_peer_stops_a_node: "node",

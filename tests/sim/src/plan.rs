@@ -137,7 +137,7 @@ fn usual_limits() -> Limits {
         deadline_default_ms: DEADLINE_MS,
         deadline_max_ms: DEADLINE_MS,
         sync_period_ms: 4_000,
-        seals: true,
+        tombstone_gc: true,
         sync_quiet_ms: 200,
         sync_answer_ms: 500,
         scrub_period_ms: 1_500,
@@ -430,7 +430,7 @@ impl Plan {
             limits: Limits {
                 deadline_default_ms: DEADLINE_MS,
                 deadline_max_ms: DEADLINE_MS,
-                seals: true,
+                tombstone_gc: true,
                 ..Limits::default()
             },
             ..Self::draw(seed)

@@ -25,7 +25,7 @@ pub struct Limits {
     /// Minimum time that a read waits before it queries all owners (hedging), in milliseconds.
     pub hedge_after_min_ms: u64,
     /// How long a sloppy write waits for an owner before it uses a fallback node, in milliseconds.
-    pub stand_in_after_ms: u64,
+    pub fallback_after_ms: u64,
     /// Maximum number of request ids that a coordinator caches to deduplicate retried writes.
     pub request_ids_max: usize,
     /// Maximum offset between the wall clocks of two nodes, in milliseconds. A clock with a larger offset counts as
@@ -109,7 +109,7 @@ pub struct Limits {
     /// Approximate size limit of a page of a range or a scan, in bytes. A single item may exceed it.
     pub page_bytes_max: usize,
     /// Whether this node takes part in tombstone GC. Tombstone GC runs only if all nodes take part.
-    pub seals: bool,
+    pub tombstone_gc: bool,
 }
 
 impl Limits {
@@ -133,7 +133,7 @@ impl Default for Limits {
             deadline_max_ms: 60_000,
             hedge_after_ms: 20,
             hedge_after_min_ms: 1,
-            stand_in_after_ms: 100,
+            fallback_after_ms: 100,
             request_ids_max: 65_536,
             clock_offset_max_ms: 500,
             disk_jobs_max: 65_536,
@@ -169,7 +169,7 @@ impl Default for Limits {
             change_log_bytes_max: 16 << 20,
             page_records_max: 1_000,
             page_bytes_max: 1 << 20,
-            seals: true,
+            tombstone_gc: true,
         }
     }
 }

@@ -232,7 +232,7 @@ impl EventLoop {
             Event::Link { peer, up } => {
                 if up && let Some(link) = self.links.get(&peer) {
                     // The peer may have restarted with another IP address.
-                    self.addresses.look_up(peer, link.address().to_owned());
+                    self.addresses.lookup(peer, link.address().to_owned());
                 }
                 self.step(Input::Link { peer, up });
             }
@@ -341,7 +341,7 @@ impl EventLoop {
                 if address.is_empty() {
                     continue;
                 }
-                self.addresses.look_up(*node, address.clone());
+                self.addresses.lookup(*node, address.clone());
                 let trust = self.parts.links.trust.to(*node);
                 let parts = LinkParts { trust, ..self.parts.links.clone() };
                 self.links.insert(*node, Link::start(*node, address.clone(), parts));

@@ -26,7 +26,7 @@ async fn every_file_of_the_dashboard_is_served_under_a_strict_policy() {
 }
 
 #[tokio::test]
-async fn the_owners_of_a_binary_key_can_be_looked_up() {
+async fn the_owners_of_a_binary_key_can_be_found() {
     let node = FakeNode::start().await;
     let place = ask(&node, "GET", "/v1/admin/ring?keyspace=single&key=%ff%00").await.json();
     assert_eq!(place["ranges"][0]["owners"].as_array().unwrap().len(), 1, "{place}");

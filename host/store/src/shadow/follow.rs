@@ -233,7 +233,7 @@ fn recreate(
     let (needed, free) = (store.disk_bytes(), space.free().map_err(describe)?);
     if free < needed.saturating_add(reserve) {
         return Err(format!(
-            "the disk has no room for it: a copy of the store needs {needed} bytes and a reserve of {reserve} bytes, \
+            "the disk has no space for it: a copy of the store needs {needed} bytes and a reserve of {reserve} bytes, \
              and {free} bytes are free"
         ));
     }

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(init: mks_fuzz_doors::open("component"), |input: &[u8]| mks_fuzz_doors::run(input));
+libfuzzer_sys::fuzz_target!(init: mks_fuzz_libfuzzer::open("component"), |input: &[u8]| mks_fuzz_libfuzzer::run(input));

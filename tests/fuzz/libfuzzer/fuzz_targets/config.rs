@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(init: mks_fuzz_doors::open("config"), |input: &[u8]| mks_fuzz_doors::run(input));
+libfuzzer_sys::fuzz_target!(init: mks_fuzz_libfuzzer::open("config"), |input: &[u8]| mks_fuzz_libfuzzer::run(input));

@@ -1,6 +1,6 @@
 //! The entry points that connect libFuzzer to the fuzz targets.
 
-use mks_tests_fuzz::{Target, inputs, target, tell_input_on_panic, watched};
+use mks_tests_fuzz::{Target, inputs, target, print_input_on_panic, run_once};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -12,7 +12,7 @@ static TARGET: OnceLock<&'static Target> = OnceLock::new();
 /// If there is no such target, or the directory can't be written.
 pub fn open(name: &str) {
     let found = target(name).expect("the binaries are named after the targets");
-    tell_input_on_panic();
+    print_input_on_panic();
     if let Some(directory) = std::env::var_os("MKS_FUZZ_INPUTS").map(PathBuf::from) {
         for (number, input) in inputs(found).iter().enumerate() {
             std::fs::write(directory.join(format!("known-{number}")), input).expect("the directory is writable");
@@ -26,5 +26,5 @@ pub fn open(name: &str) {
 /// # Panics
 /// If the target panics, or if [`open`] was not called.
 pub fn run(input: &[u8]) {
-    watched(TARGET.get().expect("libFuzzer initializes first"), input);
+    run_once(TARGET.get().expect("libFuzzer initializes first"), input);
 }

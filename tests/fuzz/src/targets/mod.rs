@@ -17,7 +17,7 @@ pub mod record;
 #[cfg(feature = "node")]
 pub mod request;
 #[cfg(feature = "node")]
-pub mod seal;
+pub mod datagram;
 pub mod stored;
 #[cfg(feature = "node")]
 pub mod token;

@@ -394,7 +394,7 @@ impl Node {
 
     /// The reason, if any, why this process can never report that it is drained of this epoch.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
-        if !self.limits.seals {
+        if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
         }
         let knows_it = self.gc.granted.is_some_and(|granted| granted <= epoch);

@@ -162,7 +162,7 @@ impl Node {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         op.ring_digest = self.ring_digests.of(op.version.epoch);
         if op.is_sloppy() {
-            self.hedges.insert((step.now.mono_us + self.limits.stand_in_after_ms * 1_000, tag));
+            self.hedges.insert((step.now.mono_us + self.limits.fallback_after_ms * 1_000, tag));
         }
         self.send_write(step, tag, None);
         self.call_fallbacks(step, tag);

@@ -106,14 +106,14 @@ fn a_slow_owner_gets_a_fallback_node_and_a_prompt_one_does_not() {
     let (_, [_, b, c], _) = five();
     let (mut solo, out) = owner_without(&[], put());
     solo.store_local(&out);
-    assert_eq!(hint_requests(&solo.after(Limits::default().stand_in_after_ms - 1)), []);
+    assert_eq!(hint_requests(&solo.after(Limits::default().fallback_after_ms - 1)), []);
     let asked = hint_requests(&solo.after(1));
     assert_eq!(asked.len(), 1, "{asked:?}");
     assert_eq!(acks(&solo.written(c, tag(&out), STORED)), (2, 0), "the owner may still answer first");
     let (mut solo, out) = owner_without(&[], put());
     solo.store_local(&out);
     assert_eq!(acks(&solo.written(b, tag(&out), STORED)), (2, 0));
-    assert_eq!(hint_requests(&solo.after(Limits::default().stand_in_after_ms)), []);
+    assert_eq!(hint_requests(&solo.after(Limits::default().fallback_after_ms)), []);
 }
 
 #[test]

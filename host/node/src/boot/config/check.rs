@@ -172,7 +172,7 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.deadline_max_ms"], limits.deadline_max_ms, 1, 3_600_000);
     in_range(out, &["limits.hedge_after_ms"], limits.hedge_after_ms, 1, 60_000);
     in_range(out, &["limits.hedge_after_min_ms"], limits.hedge_after_min_ms, 0, 60_000);
-    in_range(out, &["limits.stand_in_after_ms"], limits.stand_in_after_ms, 1, 60_000);
+    in_range(out, &["limits.fallback_after_ms"], limits.fallback_after_ms, 1, 60_000);
     in_range(out, &["limits.request_ids_max"], limits.request_ids_max as u64, 1, 1 << 24);
     in_range(out, &["limits.clock_offset_max_ms"], limits.clock_offset_max_ms, 1, 60_000);
     in_range(out, &["limits.disk_jobs_max"], limits.disk_jobs_max as u64, 16, 1 << 24);

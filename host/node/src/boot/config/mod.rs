@@ -340,7 +340,8 @@ struct LimitFields {
     deadline_max_ms: u64,
     hedge_after_ms: u64,
     hedge_after_min_ms: u64,
-    stand_in_after_ms: u64,
+    #[serde(alias = "stand_in_after_ms")]
+    fallback_after_ms: u64,
     request_ids_max: usize,
     clock_offset_max_ms: u64,
     disk_jobs_max: usize,
@@ -390,8 +391,8 @@ struct LimitFields {
     page_records_max: u32,
     #[serde(skip)]
     page_bytes_max: usize,
-    #[serde(rename = "tombstone_gc", alias = "seals")]
-    seals: bool,
+    #[serde(alias = "seals")]
+    tombstone_gc: bool,
 }
 
 #[cfg(test)]

@@ -11,12 +11,13 @@ use toml::de::{DeTable, DeValue};
 const ENV_PREFIX: &str = "MKS_";
 
 /// Renamed settings, as pairs of the old and the current name. The old name still works.
-pub const RENAMED: [(&str, &str); 5] = [
+pub const RENAMED: [(&str, &str); 6] = [
     ("cluster.expect", "cluster.initial_nodes"),
     ("storage.earlier", "storage.previous_adapters"),
     ("limits.early_messages_max", "limits.future_epoch_messages_max"),
     ("limits.lingering_max", "limits.late_replies_max"),
     ("limits.seals", "limits.tombstone_gc"),
+    ("limits.stand_in_after_ms", "limits.fallback_after_ms"),
 ];
 
 /// The sources of a configuration, from the lowest to the highest precedence.

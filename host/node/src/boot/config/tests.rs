@@ -240,7 +240,7 @@ fn a_renamed_setting_still_works_under_its_old_name() {
     let old = format!("{MINIMUM}[cluster]\nexpect = 3\n[limits]\nseals = false\nlingering_max = 5\n");
     let config = load(&old, &[("MKS_LIMITS__LATE_REPLIES_MAX", "7")], &[("--set", "limits.seals", "true")]).unwrap();
     let limits = &config.limits;
-    assert_eq!((config.cluster.expect, limits.seals, limits.lingering_max), (3, true, 7));
+    assert_eq!((config.cluster.expect, limits.tombstone_gc, limits.lingering_max), (3, true, 7));
     let error = load(&format!("{MINIMUM}[cluster]\nexpect = 0\n"), &[], &[]).unwrap_err().to_string();
     assert!(error.contains("mks.toml:5: cluster.initial_nodes"), "{error}");
 }

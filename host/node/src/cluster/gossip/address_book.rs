@@ -42,7 +42,7 @@ impl AddressBook {
 
     /// Starts to resolve `name` (`host:port`) periodically for `node`. The previous address stays until a lookup
     /// succeeds.
-    pub(crate) fn look_up(&mut self, node: NodeId, name: String) {
+    pub(crate) fn lookup(&mut self, node: NodeId, name: String) {
         let (is_ipv6, period, answer) = (self.is_ipv6, self.period, self.answer.clone());
         let mut lookup = JoinSet::new();
         lookup.spawn(async move {
@@ -104,15 +104,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_member_is_looked_up_again_and_forgotten_when_it_leaves() {
+    async fn a_member_is_resolved_again_and_forgotten_when_it_leaves() {
         let mut book = AddressBook::new(false, Duration::from_millis(1));
-        book.look_up(NodeId(2), "127.0.0.1:1".to_owned());
+        book.lookup(NodeId(2), "127.0.0.1:1".to_owned());
         for _ in 0..3 {
             timeout(TIMEOUT, book.update()).await.expect("the lookup is repeated");
         }
         assert_eq!(book.get(NodeId(2)), at(1));
 
-        book.look_up(NodeId(2), "127.0.0.1:2".to_owned());
+        book.lookup(NodeId(2), "127.0.0.1:2".to_owned());
         let moved = async {
             while book.get(NodeId(2)) != at(2) {
                 book.update().await;

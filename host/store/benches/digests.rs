@@ -1,7 +1,7 @@
 //! Measures what maintaining the anti-entropy digests adds to a put. Each persistent engine runs the same writes with
 //! and without digests, in alternating rounds.
 //!
-//! `cargo bench -p mks-store --bench sums`
+//! `cargo bench -p mks-store --bench digests`
 
 use bytes::Bytes;
 use mks_logic::index::digest::{

@@ -1,0 +1,3 @@
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(init: mks_fuzz_libfuzzer::open("datagram"), |input: &[u8]| mks_fuzz_libfuzzer::run(input));

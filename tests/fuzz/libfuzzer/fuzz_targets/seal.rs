@@ -1,3 +1,0 @@
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(init: mks_fuzz_doors::open("seal"), |input: &[u8]| mks_fuzz_doors::run(input));
