@@ -7,14 +7,14 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod author {
-        /// For the authors of plugins.
+        /// Debug output for plugin authors.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod debug {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             #[allow(unused_unsafe, clippy::all)]
-            /// Shows a line in `mks plugin check`, `compare` and `bench`. On a node it does nothing.
+            /// Prints a line in `mks plugin check`, `compare` and `bench`. On a node, the call has no effect.
             #[allow(async_fn_in_trait)]
             pub fn print(line: &str) -> () {
                 unsafe {

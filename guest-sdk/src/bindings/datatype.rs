@@ -7,20 +7,22 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod common {
-        /// Types that every kind of plugin shares. Importing them gives a plugin no authority.
+        /// Types shared by all kinds of plugins. Importing them grants a plugin no capability.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod types {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
-            /// Who a plugin is. Shown to operators and used as a label in metrics.
+            /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone)]
             pub struct Info {
-                /// 1 to 64 characters out of a-z, 0-9 and `-`.
+                /// 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
-                /// For people, such as `1.4.2`; at most 64 characters, and of what is installed on a running cluster 1 to 32
-                /// letters, digits, `.`, `_`, `-` and `+`. Nodes compare code by content hash, never by this.
+                /// A human-readable version of at most 64 characters, such as `1.4.2`.
+                ///
+                /// A plugin that is installed on a running cluster must use 1 to 32 letters, digits, `.`, `_`, `-` and `+`.
+                /// Nodes compare plugins by content hash, never by version.
                 pub version: _rt::String,
             }
             impl ::core::fmt::Debug for Info {
@@ -42,11 +44,13 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod datatype {
-            /// A replicated data type: clients send operations, owners merge states.
+            /// A conflict-free replicated data type (CRDT). Clients send operations, and replicas merge states.
             ///
-            /// `merge` is a join: its result does not depend on order, grouping or repetition, byte for byte, so equal states are
-            /// equal bytes and no hash map's order shows in them. A component imports nothing: no clock, no randomness, no files.
-            /// What an update needs beside its operation comes as an argument. A trap or a timeout never changes a state.
+            /// `merge` must be a join: commutative, associative and idempotent. Nodes compare states byte for byte, so equal states
+            /// must have the same encoding. In particular, the encoding must not depend on the iteration order of a hash map.
+            ///
+            /// A data type has no access to a clock, randomness or files. `update` receives a unique id and the time as arguments.
+            /// A trap or a timeout never changes a stored state.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod crdt {
                 #[used]
@@ -54,16 +58,17 @@ pub mod exports {
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
                 pub type Info = super::super::super::super::my_key_store::common::types::Info;
-                /// Names one update, for ever.
+                /// The globally unique id of an update. A dot is never reused.
                 #[repr(C)]
                 #[derive(Clone, Copy)]
                 pub struct Dot {
-                    /// The node that runs the update, an owner of the key.
+                    /// The id of the node that runs the update. That node is a replica of the key.
                     pub node: u64,
-                    /// Which life of that node, as far as its states go: another one at each opening of its data directory, and
-                    /// after its disk lost or gave up records, because a state may then not hold all that it did before.
+                    /// The incarnation of the node. It changes each time the node starts on its data directory, and after the node
+                    /// has lost or dropped records. In both cases, a local state may lack earlier updates of the node.
                     pub incarnation: u64,
-                    /// Grows from update to update of this node and incarnation, with gaps: it is shared by all keys.
+                    /// Increases with each update by this node and incarnation. All keys share the counter, so the counters of one
+                    /// key have gaps.
                     pub counter: u64,
                 }
                 impl ::core::fmt::Debug for Dot {
@@ -78,16 +83,18 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The only entropy that an update gets.
+                /// The id and time of an update. An update has no other source of uniqueness or time.
                 #[repr(C)]
                 #[derive(Clone, Copy)]
                 pub struct Context {
-                    /// Unique. One node and incarnation updates a key one at a time, in ascending order, and the state that it
-                    /// starts from holds all that its earlier dots did to the key: so a type may keep one entry per node and
-                    /// incarnation, as counters do.
+                    /// The unique id of this update.
+                    ///
+                    /// Each (node, incarnation) pair updates a key sequentially, with increasing counters. The input state includes
+                    /// all earlier updates of that pair to the key. A data type may therefore keep one entry per pair, as counters
+                    /// do.
                     pub dot: Dot,
-                    /// Hybrid logical clock of the host: 48 bits of Unix milliseconds, then 16 bits of counter. Later than every
-                    /// clock that the host has seen on this key.
+                    /// The host's hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter. It is later than every
+                    /// timestamp that the host has seen for this key.
                     pub now: u64,
                 }
                 impl ::core::fmt::Debug for Context {
@@ -101,14 +108,15 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What an update did.
+                /// The result of a successful update.
                 #[derive(Clone)]
                 pub struct Effect {
-                    /// The new state: `merge` of the old one and the delta.
+                    /// The new state. It must equal the `merge` of the old state and the delta.
                     pub state: _rt::Vec<u8>,
-                    /// The least state that brings another replica the same change. None: the whole state is sent.
+                    /// The smallest state that applies this change when another replica merges it. If absent, the node replicates
+                    /// the whole state.
                     pub delta: Option<_rt::Vec<u8>>,
-                    /// What the client that sent the operation is told.
+                    /// The reply for the client that sent the operation.
                     pub reply: Option<_rt::Vec<u8>>,
                 }
                 impl ::core::fmt::Debug for Effect {
@@ -654,33 +662,37 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Who this data type is. Called when the component is loaded.
+                    /// Returns the name and version of the data type. The host calls it when it loads the component.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Info;
-                    /// Applies one operation of a client; `state` is none for a key that is not there. It only ever inflates: `merge`
-                    /// of the old and the new state is the new one. An error is about the operation, is shown to the client, and
-                    /// changes nothing.
+                    /// Applies a client's operation to `state`, which is `none` if the key does not exist.
+                    ///
+                    /// An update must be inflationary: the `merge` of the old and the new state must equal the new state.
+                    ///
+                    /// An error rejects the operation. The client receives the error text, and the state does not change.
                     #[allow(async_fn_in_trait)]
                     fn update(
                         context: Context,
                         state: Option<_rt::Vec<u8>>,
                         op: _rt::Vec<u8>,
                     ) -> Result<Effect, _rt::String>;
-                    /// The join of one or more states or deltas, each of which `validate` accepts.
+                    /// Returns the join of one or more states or deltas. Each input is a state that `validate` accepts.
                     #[allow(async_fn_in_trait)]
                     fn merge(
                         states: _rt::Vec<_rt::Vec<u8>>,
                     ) -> Result<_rt::Vec<u8>, _rt::String>;
-                    /// Answers a question of a client. The empty question asks for the whole value, as people would read it.
+                    /// Evaluates a client's query against `state`. An empty `question` requests the whole value in human-readable form.
                     #[allow(async_fn_in_trait)]
                     fn query(
                         state: _rt::Vec<u8>,
                         question: _rt::Vec<u8>,
                     ) -> Result<_rt::Vec<u8>, _rt::String>;
-                    /// Whether these bytes are a state. Only the law checker asks yet: nodes store only what the type has made.
+                    /// Checks that the bytes are a valid state. Only the law checker calls it, because nodes store only states that the
+                    /// data type produced.
                     #[allow(async_fn_in_trait)]
                     fn validate(state: _rt::Vec<u8>) -> Result<(), _rt::String>;
-                    /// An operation such as clients send, for the law checker: equal seeds, equal operations. None: it makes its own.
+                    /// Generates a typical operation for the law checker. The same seed must give the same operation. If the result is
+                    /// `none`, the checker generates an operation itself.
                     #[allow(async_fn_in_trait)]
                     fn sample(seed: u64) -> Option<_rt::Vec<u8>>;
                 }

@@ -7,20 +7,22 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod common {
-        /// Types that every kind of plugin shares. Importing them gives a plugin no authority.
+        /// Types shared by all kinds of plugins. Importing them grants a plugin no capability.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod types {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
-            /// Who a plugin is. Shown to operators and used as a label in metrics.
+            /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone)]
             pub struct Info {
-                /// 1 to 64 characters out of a-z, 0-9 and `-`.
+                /// 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
-                /// For people, such as `1.4.2`; at most 64 characters, and of what is installed on a running cluster 1 to 32
-                /// letters, digits, `.`, `_`, `-` and `+`. Nodes compare code by content hash, never by this.
+                /// A human-readable version of at most 64 characters, such as `1.4.2`.
+                ///
+                /// A plugin that is installed on a running cluster must use 1 to 32 letters, digits, `.`, `_`, `-` and `+`.
+                /// Nodes compare plugins by content hash, never by version.
                 pub version: _rt::String,
             }
             impl ::core::fmt::Debug for Info {
@@ -42,12 +44,14 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod resolver {
-            /// Settles siblings: versions of one key of which none supersedes another.
+            /// Resolves conflicts from metadata. A conflict is a set of siblings: concurrent versions of one key, none of which
+            /// supersedes another.
             ///
-            /// Every owner of a key runs the same code over the same versions and must come to the same answer, so a resolver is a
-            /// pure function: no clock, no randomness, no files, and no import but `siblings`, by which it reads the very values
-            /// that it is asked about. A trap, a timeout or an answer out of range never decides: the node then keeps all siblings
-            /// and counts the failure.
+            /// Every replica of a key runs the resolver independently and must reach the same result. A resolver must therefore be
+            /// a pure function of the siblings. It has no access to a clock, randomness or files. A `value-resolver` can read the
+            /// values of the current conflict through the `siblings` import.
+            ///
+            /// After a trap, a timeout or an out-of-range result, the node keeps all siblings and counts the failure.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod resolve {
                 #[used]
@@ -55,27 +59,30 @@ pub mod exports {
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
                 pub type Info = super::super::super::super::my_key_store::common::types::Info;
-                /// Many conflicts as columns of primitives, the shape that is cheap to hand over.
+                /// A batch of conflicts, with one row per version. The layout is columnar, because lists of primitives are cheap to
+                /// copy into a component.
                 ///
-                /// Conflict `i` owns the rows from `ends[i-1]` (0 for the first) up to `ends[i]` of every other column. The rows of
-                /// one conflict are in the order of their dots (node, incarnation, counter), which are unique.
+                /// Conflict `i` consists of the rows from `ends[i-1]` (0 for the first conflict) up to, but excluding, `ends[i]`.
+                /// The rows of a conflict are sorted by dot. A dot is the unique id of a version: (node, incarnation, counter).
                 #[derive(Clone)]
                 pub struct Columns {
-                    /// One past the last row of each conflict.
+                    /// For each conflict, the index one past its last row.
                     pub ends: _rt::Vec<u32>,
-                    /// Dot: the node that coordinated the write.
+                    /// First part of the dot: the id of the node that coordinated the write.
                     pub nodes: _rt::Vec<u64>,
-                    /// Dot: which opening of that node's data directory.
+                    /// Second part of the dot: the coordinator's incarnation, which changes each time that node starts.
                     pub incarnations: _rt::Vec<u64>,
-                    /// Dot: the number of the write within that opening.
+                    /// Third part of the dot: the sequence number of the write within the coordinator's incarnation.
                     pub counters: _rt::Vec<u64>,
-                    /// Hybrid logical clock of the write: 48 bits of Unix milliseconds, then 16 bits of counter.
+                    /// The timestamp of the write, from a hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit
+                    /// counter.
                     pub written: _rt::Vec<u64>,
-                    /// Bytes of the value.
+                    /// The size of the value in bytes.
                     pub sizes: _rt::Vec<u32>,
-                    /// Bit 0: the version is a delete. The other bits are zero today and must be ignored.
+                    /// Flags. Bit 0 is set if the version is a tombstone (a delete). The other bits are reserved: they are zero,
+                    /// and a resolver must ignore them.
                     pub marks: _rt::Vec<u8>,
-                    /// Hash of the value: equal digests, equal values.
+                    /// The hash of the value. A resolver may treat values with equal digests as equal.
                     pub digests: _rt::Vec<u64>,
                 }
                 impl ::core::fmt::Debug for Columns {
@@ -230,12 +237,14 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Who this resolver is. Called when the component is loaded.
+                    /// Returns the name and version of the resolver. The host calls it when it loads the component.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Info;
-                    /// One answer per conflict, in order: which of the conflict's own rows to keep, counted from 0, or 0xfffffffe to
-                    /// keep them all. A component of the world `value-resolver` may also answer 0xffffffff: ask `by-value` about this
-                    /// one.
+                    /// Resolves a batch of conflicts. Returns one number per conflict, in batch order:
+                    ///
+                    /// - The index of the version to keep, where 0 is the first row of that conflict.
+                    /// - `0xfffffffe` to keep all versions.
+                    /// - `0xffffffff` to make the host call `by-value` for that conflict. Only a `value-resolver` may return this.
                     #[allow(async_fn_in_trait)]
                     fn by_metadata(batch: Columns) -> _rt::Vec<u32>;
                 }

@@ -8,25 +8,30 @@
 pub mod exports {
     pub mod my_key_store {
         pub mod storage_adapter {
-            /// What an adapter does to values on their way to the engine and back.
+            /// Transforms values before the engine stores them and after the engine reads them, for example to compress or encrypt.
             ///
-            /// A pure function of its arguments: no clock, no randomness and no memory of earlier calls, for a call may come in a
-            /// fresh instance or in a warm one. What it can't do without comes as an argument. Values of a group commit come in one
-            /// call, and so do those of a page of a scan; one value has at most 1 MiB, longer ones come in parts. A trap, a timeout
-            /// or an answer of the wrong size fails the call: writes are refused then and reads give an error, nothing half-done is
-            /// stored.
+            /// `pack` and `unpack` must be pure functions of their arguments. They have no access to a clock or randomness. They
+            /// must not keep state between calls, because the host may use a new or a reused plugin instance. Settings and random
+            /// bytes are passed as arguments.
+            ///
+            /// One call carries all values of a group commit or of a scan page. A row has at most 1 MiB, and the host splits longer
+            /// values into several rows.
+            ///
+            /// A trap, a timeout or a result of the wrong size fails the call. The node then rejects the write or fails the read,
+            /// and stores no partial result.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod values {
                 #[used]
                 #[doc(hidden)]
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
-                /// What the operator gave.
+                /// The operator's configuration for this adapter.
                 #[derive(Clone)]
                 pub struct Config {
-                    /// Names and values as they stand in the config file; those that `adapter.open` was asked about.
+                    /// The options from the node's config file, as (name, value) pairs. `adapter.open` receives the same options.
                     pub options: _rt::Vec<(_rt::String, _rt::String)>,
-                    /// Contents of the files that the config names as secrets, by the names that it gives them. Each has 32 bytes.
+                    /// The secrets as (name, contents) pairs, read from the files that the node's config lists. Each secret has 32
+                    /// bytes.
                     pub secrets: _rt::Vec<(_rt::String, _rt::Vec<u8>)>,
                 }
                 impl ::core::fmt::Debug for Config {
@@ -40,16 +45,18 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What the node needs to know before values come.
+                /// The result of `start`.
                 #[derive(Clone)]
                 pub struct Started {
-                    /// Handed to each later call. The node keeps it in memory only.
+                    /// Opaque bytes that the host passes to every `pack` and `unpack` call. The node never writes them to disk.
                     pub settings: _rt::Vec<u8>,
-                    /// The form in which `pack` leaves values, such as `lz4/1`, for people to read and for the node to compare: it
-                    /// is written to the data directory. Whoever says the same can read what is there, whatever its options; what
-                    /// says something else is never asked. 1 to 128 printable ASCII characters.
+                    /// The name of the format that `pack` produces, such as `lz4/1`: 1 to 128 printable ASCII characters.
+                    ///
+                    /// The node records the name in its data directory, and opens the directory only with an adapter that reports
+                    /// the same name. Adapters with the same format name must be able to read each other's values, whatever their
+                    /// options.
                     pub form: _rt::String,
-                    /// Random bytes that `pack` gets for each row, at most 64.
+                    /// The number of random bytes that `pack` needs for each row, at most 64.
                     pub random_bytes: u32,
                 }
                 impl ::core::fmt::Debug for Started {
@@ -64,17 +71,21 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// Values as columns. Row `i` of a column of bytes ends at `ends[i]`, and begins where row `i - 1` ends.
+                /// A batch of values, with one row per value.
+                ///
+                /// `names` and `values` hold the concatenated bytes of all rows. Name `i` ends at offset `name-ends[i]`, and value
+                /// `i` ends at offset `ends[i]`. Each starts where the previous row ends.
                 #[derive(Clone)]
                 pub struct Rows {
-                    /// What tells a value from all others of the store: its table and key, and which part of it, where a long value
-                    /// comes in parts. The same when it is packed and unpacked. Empty, as its ends are, unless the plan asks to see
-                    /// keys.
+                    /// The names of the rows. A name is unique in the store: it consists of the table, the key and, for a split
+                    /// value, the part number. A row has the same name in `pack` and `unpack`.
+                    ///
+                    /// `names` and `name-ends` are empty unless the plan requests `keys-and-values`.
                     pub names: _rt::Vec<u8>,
                     pub name_ends: _rt::Vec<u32>,
                     pub values: _rt::Vec<u8>,
                     pub ends: _rt::Vec<u32>,
-                    /// Of `pack` alone: `random-bytes` for each row, never given before.
+                    /// For `pack`, `random-bytes` fresh random bytes per row, concatenated. Empty for `unpack`.
                     pub random: _rt::Vec<u8>,
                 }
                 impl ::core::fmt::Debug for Rows {
@@ -91,7 +102,8 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// As many rows as were given. A packed row has at most 1,024 bytes more than the value.
+                /// The result of `pack`: one row per input row, laid out as in `rows`. A packed row may be at most 1,024 bytes
+                /// longer than its input.
                 #[derive(Clone)]
                 pub struct Packed {
                     pub values: _rt::Vec<u8>,
@@ -108,17 +120,19 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What became of a row.
+                /// The result of unpacking one row.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Outcome {
-                    /// It is what `pack` was given.
+                    /// The row holds the original value that was passed to `pack`.
                     Whole,
-                    /// Its bytes are not what `pack` gave back, or belong to another name. The row is empty, and the record is
-                    /// mended from other owners.
+                    /// The input is corrupt, or was packed under a different row name. The output row is empty. The node restores
+                    /// the record from other replicas.
                     Damaged,
-                    /// It says that it was packed under another key, or in another form than `started.form`. As no directory of
-                    /// another form is opened, that is damage as well, and mended; it is counted apart. The row is empty.
+                    /// The input claims a different encryption key, or a format other than `started.form`. The output row is empty.
+                    ///
+                    /// The node never opens a directory with a different format, so this also indicates corruption. The node
+                    /// restores the record as for `damaged`, but counts it separately.
                     Foreign,
                 }
                 impl ::core::fmt::Debug for Outcome {
@@ -151,7 +165,7 @@ pub mod exports {
                         }
                     }
                 }
-                /// As many rows as were given.
+                /// The result of `unpack`: one row and one outcome per input row, laid out as in `rows`.
                 #[derive(Clone)]
                 pub struct Unpacked {
                     pub values: _rt::Vec<u8>,
@@ -574,13 +588,15 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Called once, when the node starts. An error, in words for the operator, is the end of the start.
+                    /// Validates the options and secrets. The host calls it once, when the node starts. An error is a message for the
+                    /// operator, and aborts the start.
                     #[allow(async_fn_in_trait)]
                     fn start(config: Config) -> Result<Started, _rt::String>;
-                    /// Values on their way to the engine.
+                    /// Encodes values before the engine stores them.
                     #[allow(async_fn_in_trait)]
                     fn pack(settings: _rt::Vec<u8>, rows: Rows) -> Packed;
-                    /// Values on their way back. All bytes are possible: disks lie.
+                    /// Decodes values that the engine has read. It must handle arbitrary input, because disks can corrupt data
+                    /// silently.
                     #[allow(async_fn_in_trait)]
                     fn unpack(settings: _rt::Vec<u8>, rows: Rows) -> Unpacked;
                 }

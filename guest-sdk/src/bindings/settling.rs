@@ -7,8 +7,9 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod resolver {
-        /// The one conflict that `by-value` is asked about. Reads are metered: all of them together may take four times the
-        /// bytes of the values, and 64 KiB more.
+        /// Host functions that read the key and values of the conflict passed to the current `by-value` call.
+        ///
+        /// Reads are metered. In total, one call may read four times the combined size of the values, plus 64 KiB.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod siblings {
             #[used]
@@ -16,7 +17,7 @@ pub mod my_key_store {
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
             #[allow(unused_unsafe, clippy::all)]
-            /// The key, without its keyspace.
+            /// Returns the key of the conflict, without its keyspace.
             #[allow(async_fn_in_trait)]
             pub fn key() -> _rt::Vec<u8> {
                 unsafe {
@@ -55,7 +56,8 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// The whole value of a row; empty for a delete. A row that is not there is a trap.
+            /// Returns the whole value of the version at index `row`. The value of a tombstone is empty. Traps if `row` is out
+            /// of range.
             #[allow(async_fn_in_trait)]
             pub fn value(row: u32) -> _rt::Vec<u8> {
                 unsafe {
@@ -94,7 +96,8 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// At most `max-len` bytes of a value from `offset`, fewer at its end.
+            /// Returns up to `max-len` bytes of the value at index `row`, starting at `offset`. The result is shorter if the
+            /// value ends first.
             #[allow(async_fn_in_trait)]
             pub fn read(row: u32, offset: u32, max_len: u32) -> _rt::Vec<u8> {
                 unsafe {
@@ -150,21 +153,21 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod resolver {
-            /// For resolvers that look at values.
+            /// Resolves conflicts from their values. A `value-resolver` exports this interface in addition to `resolve`.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod settle {
                 #[used]
                 #[doc(hidden)]
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
-                /// When conflicts are settled.
+                /// When the host runs the resolver.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Moment {
-                    /// On every owner, as soon as versions meet: the store holds the outcome.
+                    /// Each replica resolves a conflict as soon as it has concurrent versions, and stores the result.
                     AtWrite,
-                    /// For a reader: the store keeps the siblings, the reader gets the outcome, and the reader's next write with
-                    /// the context of this read replaces them. The shopping cart of the Dynamo paper.
+                    /// Replicas store all siblings, and each read returns the resolved result. A write with the context of that
+                    /// read replaces the siblings. The shopping cart in the Dynamo paper works this way.
                     AtRead,
                 }
                 impl ::core::fmt::Debug for Moment {
@@ -191,16 +194,23 @@ pub mod exports {
                         }
                     }
                 }
-                /// What is known about one version; the fields are those of `columns`.
+                /// The metadata of one version. The fields correspond to the lists in `resolve.columns`.
                 #[repr(C)]
                 #[derive(Clone, Copy)]
                 pub struct Sibling {
+                    /// The id of the node that coordinated the write.
                     pub node: u64,
+                    /// The coordinator's incarnation, which changes each time that node starts.
                     pub incarnation: u64,
+                    /// The sequence number of the write within the coordinator's incarnation.
                     pub counter: u64,
+                    /// The timestamp of the write: 48 bits of Unix milliseconds, then a 16-bit counter.
                     pub written: u64,
+                    /// The size of the value in bytes.
                     pub size: u32,
+                    /// True if the version is a delete.
                     pub tombstone: bool,
+                    /// The hash of the value.
                     pub digest: u64,
                 }
                 impl ::core::fmt::Debug for Sibling {
@@ -219,17 +229,20 @@ pub mod exports {
                             .finish()
                     }
                 }
+                /// The resolution of one conflict. Indexes refer to the list passed to `by-value`.
                 #[derive(Clone)]
                 pub enum Verdict {
-                    /// Keep this row alone.
+                    /// Keep only the version at this index.
                     Keep(u32),
-                    /// Keep these rows: at least one, each once, in ascending order.
+                    /// Keep the versions at these indexes. The list must be non-empty and strictly ascending.
                     KeepSome(_rt::Vec<u32>),
-                    /// Keep them all.
+                    /// Keep all versions as siblings.
                     KeepAll,
-                    /// A new value in place of all of them. At write it is as late as the latest of them, and its dot is a hash of
-                    /// what it is (node and incarnation are 0), so that owners that merge alone agree. At most the bytes of all
-                    /// values together, and 64 KiB more.
+                    /// Replace all versions with this value. Its size is limited to the combined size of all values, plus 64 KiB.
+                    ///
+                    /// With `at-write`, the new version gets the latest timestamp of the siblings. Its dot has node 0, incarnation
+                    /// 0 and a hash of its contents as the counter. Replicas that merge independently thus create identical
+                    /// versions.
                     Merged(_rt::Vec<u8>),
                 }
                 impl ::core::fmt::Debug for Verdict {
@@ -426,14 +439,17 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Called when the component is loaded; the answer must always be the same.
+                    /// Returns when the host should run the resolver. The host calls it when it loads the component. The result must be
+                    /// constant.
                     #[allow(async_fn_in_trait)]
                     fn when() -> Moment;
-                    /// Settles one conflict. The rows are in the order of their dots; `siblings` has their values. Where `by-metadata`
-                    /// gave an answer of its own for the same versions, this one must be the same.
+                    /// Resolves one conflict. `versions` is sorted by dot, and the `siblings` import provides the values.
+                    ///
+                    /// If `by-metadata` can resolve these versions without their values, both functions must give the same result.
                     #[allow(async_fn_in_trait)]
                     fn by_value(versions: _rt::Vec<Sibling>) -> Verdict;
-                    /// A value such as clients write, for the law checker: equal seeds, equal values. None: it makes its own.
+                    /// Generates a typical value for the law checker. The same seed must give the same value. If the result is `none`,
+                    /// the checker generates a value itself.
                     #[allow(async_fn_in_trait)]
                     fn sample(seed: u64) -> Option<_rt::Vec<u8>>;
                 }

@@ -8,20 +8,22 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod common {
-        /// Types that every kind of plugin shares. Importing them gives a plugin no authority.
+        /// Types shared by all kinds of plugins. Importing them grants a plugin no capability.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod types {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
-            /// Who a plugin is. Shown to operators and used as a label in metrics.
+            /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone, Eq, PartialEq)]
             pub struct Info {
-                /// 1 to 64 characters out of a-z, 0-9 and `-`.
+                /// 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
-                /// For people, such as `1.4.2`; at most 64 characters, and of what is installed on a running cluster 1 to 32
-                /// letters, digits, `.`, `_`, `-` and `+`. Nodes compare code by content hash, never by this.
+                /// A human-readable version of at most 64 characters, such as `1.4.2`.
+                ///
+                /// A plugin that is installed on a running cluster must use 1 to 32 letters, digits, `.`, `_`, `-` and `+`.
+                /// Nodes compare plugins by content hash, never by version.
                 pub version: _rt::String,
             }
             impl ::core::fmt::Debug for Info {
@@ -43,11 +45,11 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod storage_adapter {
-            /// Stands between a node's config and one of its native storage engines.
+            /// Selects and configures one of a node's native storage engines.
             ///
-            /// `open` turns the operator's options into a plan: which engine, tuned how, and which operations the adapter wants to
-            /// see. An adapter that wants to see none is pure control plane; the data path stays native and pays nothing for it.
-            /// One that wants to see values also exports `values`.
+            /// `open` turns the operator's options into a plan. The plan names the engine, its tuning, and the data that passes
+            /// through the adapter. If no data does, reads and writes go directly to the engine, with no overhead. An adapter that
+            /// transforms values also exports the `values` interface.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod adapter {
                 #[used]
@@ -55,11 +57,11 @@ pub mod exports {
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
                 pub type Info = super::super::super::super::my_key_store::common::types::Info;
-                /// One setting that the adapter understands.
+                /// The documentation of one configuration option.
                 #[derive(Clone, Eq, PartialEq)]
                 pub struct OptionDoc {
                     pub name: _rt::String,
-                    /// What it does, its unit and its default, in one line for people.
+                    /// One human-readable line with the option's purpose, unit and default.
                     pub help: _rt::String,
                 }
                 impl ::core::fmt::Debug for OptionDoc {
@@ -73,7 +75,7 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What an adapter is and what it can be told.
+                /// The identity of an adapter and the options that it accepts.
                 #[derive(Clone, Eq, PartialEq)]
                 pub struct Description {
                     pub info: Info,
@@ -90,12 +92,12 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What the operator wrote.
+                /// The operator's configuration for this adapter.
                 #[derive(Clone, Eq, PartialEq)]
                 pub struct Config {
-                    /// Names and values as they stand in the config file; a name comes at most once.
+                    /// The options from the node's config file, as (name, value) pairs. Each name occurs at most once.
                     pub options: _rt::Vec<(_rt::String, _rt::String)>,
-                    /// Bytes of memory that the cache and the memtables may take together.
+                    /// The combined memory limit of the block cache and the memtables, in bytes.
                     pub memory_budget: u64,
                 }
                 impl ::core::fmt::Debug for Config {
@@ -109,15 +111,15 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// Which operations pass through the adapter.
+                /// The data that the host passes through the adapter.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Sees {
-                    /// None: the engine is used directly.
+                    /// No data. The node accesses the engine directly.
                     None,
                     /// The values of reads and writes.
                     Values,
-                    /// The keys and the values.
+                    /// The values of reads and writes, with their keys. The adapter can read the keys but not change them.
                     KeysAndValues,
                 }
                 impl ::core::fmt::Debug for Sees {
@@ -148,7 +150,7 @@ pub mod exports {
                         }
                     }
                 }
-                /// How blocks on disk are packed.
+                /// The compression of blocks on disk.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Compression {
@@ -183,19 +185,21 @@ pub mod exports {
                         }
                     }
                 }
-                /// Settings that every log-structured engine has, by what they mean and not by what an engine calls them.
+                /// Engine-independent settings of a log-structured merge (LSM) engine.
                 #[repr(C)]
                 #[derive(Clone, Copy, Eq, PartialEq)]
                 pub struct Tuning {
-                    /// Cache of blocks read from disk, bytes.
+                    /// The size of the block cache in bytes.
                     pub cache_bytes: u64,
-                    /// A memtable is flushed to disk when it holds this much, bytes. At most seven are full at any time, so the
-                    /// engine's memory is `cache-bytes` and seven times this.
+                    /// The size in bytes at which a memtable is flushed to disk. At most seven memtables are full at a time. The
+                    /// engine therefore uses up to `cache-bytes + 7 * memtable-bytes` of memory.
                     pub memtable_bytes: u64,
-                    /// Values of at least this size are stored apart from their keys, bytes. Absent: never.
+                    /// Values of at least this many bytes are stored separately from their keys. If absent, values are never
+                    /// separated.
                     pub separate_values_from: Option<u32>,
                     pub compression: Compression,
-                    /// Threads for flushing and compaction, at least 2, so that a long compaction never holds up a flush.
+                    /// The number of flush and compaction threads. It must be at least 2, so that a long compaction never blocks a
+                    /// flush.
                     pub workers: u32,
                 }
                 impl ::core::fmt::Debug for Tuning {
@@ -212,11 +216,13 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What the node is to open.
+                /// The engine that the node should open, and its settings.
                 #[derive(Clone, Eq, PartialEq)]
                 pub struct Plan {
-                    /// The engine: `fjall`, `rocksdb` or `memory`. Empty: this adapter sees values, and the next one in the node's
-                    /// list names the engine; `tuning` does not count then.
+                    /// The name of the engine: `fjall`, `rocksdb` or `memory`.
+                    ///
+                    /// An adapter that only transforms values leaves the name empty. The next adapter in the node's list then
+                    /// selects the engine, and this plan's `tuning` is ignored.
                     pub engine: _rt::String,
                     pub sees: Sees,
                     pub tuning: Tuning,
@@ -233,12 +239,12 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// A value that can't be used.
+                /// An option with an invalid value.
                 #[derive(Clone, Eq, PartialEq)]
                 pub struct BadValue {
                     pub name: _rt::String,
                     pub value: _rt::String,
-                    /// What would be right, such as `a size between 1 MiB and 1 GiB`.
+                    /// A description of the valid values, such as `a size between 1 MiB and 1 GiB`.
                     pub expected: _rt::String,
                 }
                 impl ::core::fmt::Debug for BadValue {
@@ -253,15 +259,16 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// Why there is no plan. The node doesn't start and shows the reason.
+                /// The reason why an adapter rejects its configuration. The node reports the reason and does not start.
                 #[derive(Clone, Eq, PartialEq)]
                 pub enum Refusal {
-                    /// No such option.
+                    /// The adapter has no option with this name.
                     UnknownOption(_rt::String),
+                    /// An option has an invalid value.
                     BadValue(BadValue),
-                    /// The memory budget is too small; the least that would do, bytes.
+                    /// The memory budget is too small. Holds the minimum budget in bytes.
                     BudgetTooSmall(u64),
-                    /// Anything else, in words for the operator.
+                    /// Any other reason, as a message for the operator.
                     Other(_rt::String),
                 }
                 impl ::core::fmt::Debug for Refusal {
@@ -655,8 +662,10 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
+                    /// Returns the name, version and options of the adapter.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Description;
+                    /// Validates the configuration and returns the plan. The host calls it when the node starts.
                     #[allow(async_fn_in_trait)]
                     fn open(config: Config) -> Result<Plan, Refusal>;
                 }

@@ -8,20 +8,22 @@
 #[allow(dead_code, clippy::all)]
 pub mod my_key_store {
     pub mod common {
-        /// Types that every kind of plugin shares. Importing them gives a plugin no authority.
+        /// Types shared by all kinds of plugins. Importing them grants a plugin no capability.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod types {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
-            /// Who a plugin is. Shown to operators and used as a label in metrics.
+            /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone, PartialEq)]
             pub struct Info {
-                /// 1 to 64 characters out of a-z, 0-9 and `-`.
+                /// 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
-                /// For people, such as `1.4.2`; at most 64 characters, and of what is installed on a running cluster 1 to 32
-                /// letters, digits, `.`, `_`, `-` and `+`. Nodes compare code by content hash, never by this.
+                /// A human-readable version of at most 64 characters, such as `1.4.2`.
+                ///
+                /// A plugin that is installed on a running cluster must use 1 to 32 letters, digits, `.`, `_`, `-` and `+`.
+                /// Nodes compare plugins by content hash, never by version.
                 pub version: _rt::String,
             }
             impl ::core::fmt::Debug for Info {
@@ -38,27 +40,30 @@ pub mod my_key_store {
         }
     }
     pub mod storage_engine {
-        /// The one thing that an engine gets from the node: a directory of files that nobody else uses.
+        /// File access for a storage engine. The host gives each engine one private directory and no other capability.
         ///
-        /// A file is known by its name alone: there is nothing to open or to close. A name has 1 to 64 characters out of a-z,
-        /// 0-9, `-`, `_` and `.`, and begins with a letter or a digit; any other one is a trap. What was appended is with the
-        /// operating system when the call returns: it outlives the process, and a power cut only once it was synced.
+        /// Files are addressed by name, so there are no handles to open or close. A name has 1 to 64 characters from a-z, 0-9,
+        /// `-`, `_` and `.`, and starts with a letter or a digit. An invalid name traps.
+        ///
+        /// When `append` returns, the operating system has the bytes, so they survive a crash of the process. They survive a
+        /// power cut only after a sync.
         #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
         pub mod files {
             #[used]
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
+            /// The reason why a file operation failed.
             #[repr(u8)]
             #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
             pub enum Error {
-                /// No such file, or it ends before the bytes that were asked for.
+                /// The file does not exist, or it ends before the requested range does.
                 NotFound,
-                /// There is a file of this name.
+                /// A file with this name already exists.
                 Exists,
-                /// The disk is full, or there are too many files.
+                /// The disk is full, or the directory has too many files.
                 Full,
-                /// Anything else that a disk does.
+                /// Any other I/O error.
                 Failed,
             }
             impl Error {
@@ -73,11 +78,13 @@ pub mod my_key_store {
                 pub fn message(&self) -> &'static str {
                     match self {
                         Error::NotFound => {
-                            "No such file, or it ends before the bytes that were asked for."
+                            "The file does not exist, or it ends before the requested range does."
                         }
-                        Error::Exists => "There is a file of this name.",
-                        Error::Full => "The disk is full, or there are too many files.",
-                        Error::Failed => "Anything else that a disk does.",
+                        Error::Exists => "A file with this name already exists.",
+                        Error::Full => {
+                            "The disk is full, or the directory has too many files."
+                        }
+                        Error::Failed => "Any other I/O error.",
                     }
                 }
             }
@@ -118,7 +125,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// The names of all files, sorted.
+            /// Returns the names of all files, sorted.
             #[allow(async_fn_in_trait)]
             pub fn names() -> Result<_rt::Vec<_rt::String>, Error> {
                 unsafe {
@@ -202,7 +209,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Makes an empty file.
+            /// Creates an empty file.
             #[allow(async_fn_in_trait)]
             pub fn create(name: &str) -> Result<(), Error> {
                 unsafe {
@@ -245,7 +252,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Bytes in a file.
+            /// Returns the size of a file in bytes.
             #[allow(async_fn_in_trait)]
             pub fn length(name: &str) -> Result<u64, Error> {
                 unsafe {
@@ -291,7 +298,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Exactly these bytes.
+            /// Reads exactly `length` bytes, starting at `offset`. Fails with `not-found` if the file is too short.
             #[allow(async_fn_in_trait)]
             pub fn read(
                 name: &str,
@@ -371,7 +378,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Puts bytes at the end of a file. After an error it is as long as it was.
+            /// Appends bytes to a file. After an error, the file has its previous length.
             #[allow(async_fn_in_trait)]
             pub fn append(name: &str, bytes: &[u8]) -> Result<(), Error> {
                 unsafe {
@@ -429,7 +436,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Takes away what lies behind the first `length` bytes.
+            /// Truncates a file to `length` bytes.
             #[allow(async_fn_in_trait)]
             pub fn cut(name: &str, length: u64) -> Result<(), Error> {
                 unsafe {
@@ -477,7 +484,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Gives a file another name, and takes the place of a file that has it.
+            /// Renames a file. An existing file named `to` is replaced.
             #[allow(async_fn_in_trait)]
             pub fn rename(name: &str, to: &str) -> Result<(), Error> {
                 unsafe {
@@ -535,6 +542,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
+            /// Deletes a file.
             #[allow(async_fn_in_trait)]
             pub fn remove(name: &str) -> Result<(), Error> {
                 unsafe {
@@ -577,8 +585,8 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// Brings the bytes of a file to the disk. After a failure nobody knows what is there: the node throws the engine
-            /// away.
+            /// Makes the contents of a file durable (fsync). After a failure, the contents on disk are unknown, so the node
+            /// stops using the engine.
             #[allow(async_fn_in_trait)]
             pub fn sync(name: &str) -> Result<(), Error> {
                 unsafe {
@@ -621,7 +629,7 @@ pub mod my_key_store {
                 }
             }
             #[allow(unused_unsafe, clippy::all)]
-            /// The same for the names: files that were made, renamed and removed.
+            /// Makes the creation, renaming and removal of files durable (fsync of the directory).
             #[allow(async_fn_in_trait)]
             pub fn sync_names() -> Result<(), Error> {
                 unsafe {
@@ -668,15 +676,15 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod storage_engine {
-            /// A storage engine: an ordered map for each of a few tables.
+            /// A storage engine: a small, fixed number of tables, each an ordered map from keys to values.
             ///
-            /// One instance is one store. It lives as long as the store is open, and gets one call at a time. A trap or a call
-            /// that takes too long is its end, and that of the store until the node starts again: so an engine never does either
-            /// for bytes that it finds on the disk.
+            /// One plugin instance serves one store for as long as the store is open. The host makes one call at a time. A trap or
+            /// a timeout destroys the instance, and the store is unavailable until the node restarts. An engine must therefore
+            /// never trap or hang because of corrupt bytes in its files.
             ///
-            /// The node makes batches durable by itself: it syncs all files that were written to since it did so last, while other
-            /// calls go on. For that `write` leaves all of a batch in the files. An engine syncs where one thing has to be on the
-            /// disk before another one happens.
+            /// The node makes batches durable: it syncs every file that was written since its last sync, concurrently with other
+            /// calls. `write` must therefore append the whole batch to the files before it returns. An engine needs to sync only to
+            /// order its own steps, where one change must be durable before the next.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod engine {
                 #[used]
@@ -684,11 +692,11 @@ pub mod exports {
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
                 pub type Info = super::super::super::super::my_key_store::common::types::Info;
-                /// One setting that the engine understands.
+                /// The documentation of one configuration option.
                 #[derive(Clone, PartialEq)]
                 pub struct OptionDoc {
                     pub name: _rt::String,
-                    /// What it does, its unit and its default, in one line for people.
+                    /// One human-readable line with the option's purpose, unit and default.
                     pub help: _rt::String,
                 }
                 impl ::core::fmt::Debug for OptionDoc {
@@ -702,11 +710,11 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// What an engine is and what it can be told.
+                /// The identity of an engine and the options that it accepts.
                 #[derive(Clone, PartialEq)]
                 pub struct Description {
-                    /// Whoever has the same name opens the same files: a version that can't read those of the one before it has
-                    /// another.
+                    /// Engines with the same name open each other's files. A version that cannot read the files of its predecessor
+                    /// must use a new name.
                     pub info: Info,
                     pub options: _rt::Vec<OptionDoc>,
                 }
@@ -721,17 +729,23 @@ pub mod exports {
                             .finish()
                     }
                 }
+                /// The arguments of `open`.
                 #[derive(Clone, PartialEq)]
                 pub struct Config {
-                    /// Names and values as they stand in the config file; a name comes at most once.
+                    /// The options from the node's config file, as (name, value) pairs. Each name occurs at most once.
                     pub options: _rt::Vec<(_rt::String, _rt::String)>,
-                    /// Bytes of memory that the instance may have. To ask for more is a trap.
+                    /// The memory limit of the plugin instance in bytes. Exceeding it traps.
                     pub memory_bytes: u64,
-                    /// Tables are counted from 0. There are as many for as long as the files live. Table 0 has the records, and 3
-                    /// has those that are kept for other nodes: where there is no room, refuse new keys of these two first. A
-                    /// node needs what is in table 4 to delete records, and without new keys in 1 and 2 it stops; it is little.
+                    /// The number of tables, which never changes for a store. Tables are numbered from 0.
+                    ///
+                    /// An engine that runs out of space should reject new keys in this order:
+                    ///
+                    /// - First in table 0 (records) and table 3 (hints for other nodes).
+                    /// - Then in table 4 (digests), which the node must write to delete records. This table is small.
+                    /// - Last in table 1 (epoch log) and table 2 (node metadata), because the node stops if it cannot write them.
+                    ///   These tables are small.
                     pub tables: u8,
-                    /// There are no files yet. Where this is false, an empty directory is damage.
+                    /// True if the store is new and has no files. If false, an empty directory means that the store is damaged.
                     pub is_new: bool,
                 }
                 impl ::core::fmt::Debug for Config {
@@ -747,16 +761,16 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// Why something was not done.
+                /// The reason why an engine call failed, with a human-readable message.
                 #[derive(Clone, PartialEq)]
                 pub enum Failure {
-                    /// There is no room for it on the disk or in memory. Nothing was changed; reads and deletes go on.
+                    /// The engine is out of disk space or memory. Nothing was changed. Reads and deletes must keep working.
                     Full(_rt::String),
-                    /// Bytes in the files are not what was written.
+                    /// The files are corrupt: they do not contain the bytes that were written.
                     Damaged(_rt::String),
-                    /// Anything else after which all is as before.
+                    /// Any other failure that left the store unchanged.
                     Refused(_rt::String),
-                    /// The engine does not know any more what its files hold. It gets no other call.
+                    /// The state of the files is unknown. The host makes no further calls to this instance.
                     Broken(_rt::String),
                 }
                 impl ::core::fmt::Debug for Failure {
@@ -789,12 +803,15 @@ pub mod exports {
                     }
                 }
                 impl ::core::error::Error for Failure {}
+                /// The kind of a change in a batch.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Kind {
+                    /// Sets the row's key to the row's value.
                     Put,
+                    /// Deletes the row's key, if it exists.
                     Delete,
-                    /// All keys from `key` on that are less than `value`.
+                    /// Deletes all keys from the row's key (inclusive) to the row's value (exclusive).
                     DeleteRange,
                 }
                 impl ::core::fmt::Debug for Kind {
@@ -825,8 +842,10 @@ pub mod exports {
                         }
                     }
                 }
-                /// Changes as columns, to be played in order. Row `i` of a column of bytes ends at `ends[i]`, and begins where row
-                /// `i - 1` ends. A key has 1 to 65,535 bytes.
+                /// A list of changes to apply in order, with one row per change.
+                ///
+                /// `keys` and `values` hold the concatenated bytes of all rows. Key `i` ends at offset `key-ends[i]`, and value `i`
+                /// ends at offset `ends[i]`. Each starts where the previous row ends. A key has 1 to 65,535 bytes.
                 #[derive(Clone, PartialEq)]
                 pub struct Batch {
                     pub kinds: _rt::Vec<Kind>,
@@ -851,14 +870,14 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// A part of a table in the order of its keys, as columns.
+                /// Consecutive entries of a table, in key order. Keys and values are laid out as in `batch`.
                 #[derive(Clone, PartialEq)]
                 pub struct Page {
                     pub keys: _rt::Vec<u8>,
                     pub key_ends: _rt::Vec<u32>,
                     pub values: _rt::Vec<u8>,
                     pub ends: _rt::Vec<u32>,
-                    /// Nothing of the range follows.
+                    /// True if the scanned range has no entries after this page.
                     pub is_last: bool,
                 }
                 impl ::core::fmt::Debug for Page {
@@ -875,12 +894,13 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// Estimates do.
+                /// Statistics of an engine. Estimates are sufficient.
                 #[derive(Clone, PartialEq)]
                 pub struct Figures {
-                    /// Keys of each table.
+                    /// The number of keys in each table.
                     pub entries: _rt::Vec<u64>,
-                    /// How far `maintain` lags behind the writers, who are slowed down by it: 0 not at all, and at 1 they wait.
+                    /// Backpressure: how far `maintain` lags behind the writes. At 0 the node does not throttle writes, and at 1 it
+                    /// blocks them.
                     pub pressure: f32,
                 }
                 impl ::core::fmt::Debug for Figures {
@@ -2035,24 +2055,29 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Called when the component is loaded, and before it is opened.
+                    /// Returns the name, version and options of the engine. The host calls it when it loads the component, and before
+                    /// `open`.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Description;
-                    /// Called once, before all that follows. It may take minutes, others seconds.
+                    /// Opens or creates the store. The host calls it once, before any of the functions below. It may take minutes,
+                    /// whereas other calls time out after seconds.
                     #[allow(async_fn_in_trait)]
                     fn open(config: Config) -> Result<(), Failure>;
-                    /// Applies all of a batch or nothing, also where the process or the machine dies on the way.
+                    /// Applies a batch atomically: all changes or none, even if the process or the machine crashes during the call.
                     #[allow(async_fn_in_trait)]
                     fn write(batch: Batch) -> Result<(), Failure>;
-                    /// The value of a key, now or in a view.
+                    /// Returns the value of a key in `view`, or the current value if `view` is `none`.
                     #[allow(async_fn_in_trait)]
                     fn get(
                         view: Option<u32>,
                         table: u8,
                         key: _rt::Vec<u8>,
                     ) -> Result<Option<_rt::Vec<u8>>, Failure>;
-                    /// Entries of a view from `start` on that are less than `end`: as many as have `bytes` together, and one more at
-                    /// most. One at least, where there is one.
+                    /// Returns the next page of a view's entries from `start` (inclusive) to `end` (exclusive). If `end` is `none`, the
+                    /// range extends to the end of the table.
+                    ///
+                    /// The page holds the entries that fit in `bytes`, plus at most one more. It must hold at least one entry unless
+                    /// the range is empty.
                     #[allow(async_fn_in_trait)]
                     fn scan(
                         view: u32,
@@ -2061,16 +2086,22 @@ pub mod exports {
                         end: Option<_rt::Vec<u8>>,
                         bytes: u32,
                     ) -> Result<Page, Failure>;
-                    /// A view of all tables as they are now. Its number is none of an open one.
+                    /// Opens a view, which is a snapshot of all tables. Returns an id that differs from the ids of all open views.
                     #[allow(async_fn_in_trait)]
                     fn open_view() -> u32;
+                    /// Closes a view. The engine may then free the data that only this view used.
                     #[allow(async_fn_in_trait)]
                     fn close_view(view: u32) -> ();
+                    /// Returns the engine's statistics. It should be cheap, because the host calls it after each batch.
                     #[allow(async_fn_in_trait)]
                     fn stats() -> Figures;
-                    /// Work that can wait, in a slice that moves about so many bytes: others wait meanwhile. True: there is more to do.
-                    /// Urgent: the disk is about full, and clients are refused until space is given back, whatever that costs. No
-                    /// bytes: there is no room for copies, so only what needs none can be given back.
+                    /// Runs one step of background work, such as compaction. Returns true if more work remains.
+                    ///
+                    /// The step should move about `bytes` bytes, because it blocks all other calls. If `bytes` is 0, the disk has no
+                    /// space for copies. The engine may then only reclaim space that needs no copying.
+                    ///
+                    /// `is-urgent` means that the disk is nearly full and the node rejects client writes. The engine should then
+                    /// reclaim space at any cost.
                     #[allow(async_fn_in_trait)]
                     fn maintain(bytes: u32, is_urgent: bool) -> Result<bool, Failure>;
                 }

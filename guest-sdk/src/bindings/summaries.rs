@@ -8,7 +8,8 @@
 pub mod exports {
     pub mod my_key_store {
         pub mod datatype {
-            /// Optional: with it, owners could compare large states without shipping them. Only the law checker asks yet.
+            /// Optional interface for comparing large states without transferring them. Only the law checker calls it; nodes do
+            /// not.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod crdt_delta {
                 #[used]
@@ -198,11 +199,13 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// What a state holds, in few bytes.
+                    /// Returns a compact summary of a state, for use as the `peer-summary` of `diff`.
                     #[allow(async_fn_in_trait)]
                     fn summary(state: _rt::Vec<u8>) -> Result<_rt::Vec<u8>, _rt::String>;
-                    /// What a peer with this summary lacks; none when it lacks nothing. `merge` of the peer's state and this is `merge`
-                    /// of both states.
+                    /// Returns the part of `state` that a peer is missing, given the peer's summary. Returns `none` if the peer is
+                    /// missing nothing.
+                    ///
+                    /// Merging the result into the peer's state must equal the `merge` of both full states.
                     #[allow(async_fn_in_trait)]
                     fn diff(
                         state: _rt::Vec<u8>,
