@@ -1,6 +1,7 @@
 //! Unit tests of [`Node`](super::Node), with scripted inputs or a small test cluster. Full simulations are in
 //! `tests/sim`.
 
+mod admission;
 mod answers;
 mod causal;
 mod clocks;

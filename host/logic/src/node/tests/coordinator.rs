@@ -1,8 +1,7 @@
 //! Tests of the node as a coordinator.
 
-use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp, write_of};
-use crate::cluster::MemberState;
-use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp};
+use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -13,27 +12,27 @@ use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
-use crate::testing::{FIRST, FakeResolver, done, formed, key, non_owner, owners, version};
+use crate::testing::{FakeResolver, done, formed, key, non_owner, owners, version};
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
 
-const N2: NodeId = NodeId(2);
-const N3: NodeId = NodeId(3);
+pub(super) const N2: NodeId = NodeId(2);
+pub(super) const N3: NodeId = NodeId(3);
 
-fn put(value: &str) -> Request {
+pub(super) fn put(value: &str) -> Request {
     Request::new(Operation::Put { key: key("k"), value: Bytes::copy_from_slice(value.as_bytes()) })
 }
 
-fn get() -> Request {
+pub(super) fn get() -> Request {
     Request::new(Operation::Get { key: key("k") })
 }
 
 /// Node 1 of three, with N = 3 and R = W = 2.
-fn solo() -> Solo {
+pub(super) fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-fn acks(reply: Option<Reply>) -> u8 {
+pub(super) fn acks(reply: Option<Reply>) -> u8 {
     match reply {
         Some(Ok(Answer::Written { acks, .. })) => acks,
         other => panic!("{other:?}"),
@@ -418,186 +417,4 @@ fn a_batch_replies_in_item_order_whatever_the_outcomes() {
     assert!(matches!(&replies[1], Err(OpError::QuorumLost { acks: 0, refused, .. }) if refused == "its disk is full"));
     assert!(matches!(replies[2], Err(OpError::Timeout { acks: 1, .. })));
     assert!(solo.is_idle());
-}
-
-#[test]
-fn an_oversized_request_is_refused_before_it_starts() {
-    let limits =
-        Limits { key_bytes_max: 8, value_bytes_max: 16, batch_items_max: 3, batch_bytes_max: 40, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let long = Key { partition_key: vec![b'k'; 9].into(), ..key("") };
-    let long_sort = Key { sort_key: vec![b's'; 9].into(), ..key("k") };
-    let value = |n| Bytes::from(vec![0; n]);
-    let batch = |items, bytes| {
-        let item = Item { key: key("k"), value: Some(value(bytes)), context: None, expires_ms: None };
-        Operation::Batch { items: vec![item; items] }
-    };
-    for (operation, bytes, max) in [
-        (Operation::Put { key: long.clone(), value: value(1) }, 9, 8),
-        (Operation::Get { key: long }, 9, 8),
-        (Operation::Delete { key: long_sort }, 9, 8),
-        (Operation::Put { key: key("k"), value: value(17) }, 17, 16),
-        (batch(4, 1), 4, 3),
-        (batch(3, 15), 48, 40),
-        (batch(2, 17), 17, 16),
-    ] {
-        match solo.refusal(Request::new(operation.clone())) {
-            Err(OpError::TooLarge { bytes: b, max: m, .. }) => assert_eq!((b, m), (bytes, max), "{operation:?}"),
-            other => panic!("{operation:?}: {other:?}"),
-        }
-    }
-    assert_eq!(sends(&solo.submit(Request::new(batch(2, 16)))).len(), 4, "the limit is inclusive");
-}
-
-#[test]
-fn an_invalid_request_is_refused() {
-    let mut solo = solo();
-    let nowhere = Key { keyspace: KeyspaceId(9), ..key("k") };
-    assert_eq!(
-        solo.refusal(Request::new(Operation::Get { key: nowhere })),
-        Err(OpError::UnknownKeyspace(KeyspaceId(9)))
-    );
-    for wrong in [
-        Request { quorum: Some(4), ..put("v") },
-        Request { quorum: Some(0), ..get() },
-        Request { deadline_ms: Some(0), ..put("v") },
-        Request::new(Operation::Get { key: key("") }),
-        Request::new(Operation::Batch { items: Vec::new() }),
-    ] {
-        assert!(matches!(solo.refusal(wrong.clone()), Err(OpError::Invalid(_))), "{wrong:?}");
-    }
-    assert!(solo.is_idle());
-}
-
-#[test]
-fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
-    let limits = Limits { operations_max: 2, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.submit(put("v"));
-    solo.submit(get());
-    assert_eq!(solo.refusal(get()), Err(OpError::Busy { operations: 2 }));
-    solo.store_local(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Stored);
-    let batch =
-        Operation::Batch { items: vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 2] };
-    assert_eq!(solo.refusal(Request::new(batch)), Err(OpError::Busy { operations: 1 }), "a batch counts its items");
-    assert_eq!(sends(&solo.submit(get())).len(), 1);
-}
-
-#[test]
-fn values_of_writes_in_flight_are_bounded_in_bytes() {
-    let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let first = solo.submit(put("123456789012"));
-    assert_eq!(sends(&first).len(), 2, "a single write may exceed the limit");
-    assert_eq!(solo.refusal(put("v")), Err(OpError::Busy { operations: 1 }));
-    solo.store_local(&first);
-    solo.written(N2, tag(&first), WriteOutcome::Stored);
-    assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
-}
-
-#[test]
-fn values_of_reads_in_flight_are_bounded_in_bytes() {
-    let limits = Limits { operations_bytes_max: 10, ..Limits::default() };
-    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), limits);
-    let large = || ReadOutcome::Record(Record::of(version(1, 1, Hlc(5), Some("123456789012"))));
-    let [first, second] = [solo.submit(get()), solo.submit(get())].map(|out| own_read(&out));
-    assert_eq!(reply(&solo.feed(done(first, Outcome::Found(large())))), None, "a single read may exceed it");
-    let out = solo.feed(done(second, Outcome::Found(large())));
-    assert_eq!(reply(&out), Some(Err(OpError::Busy { operations: 2 })));
-    solo.after(10_000);
-    assert!(solo.is_idle());
-}
-
-/// With another resolver, an expired value could win over a later write.
-#[test]
-fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
-    let mut state = formed(3, (3, 2, 2));
-    state.keyspaces.get_mut(&FIRST).unwrap().ttl_ms = 5;
-    let mut solo = Solo::member(1, &state);
-    let put = Request::new(Operation::Put { key: Key { keyspace: FIRST, ..key("k") }, value: Bytes::new() });
-    let refused = solo.refusal(Request { ttl_ms: Some(5), ..put.clone() });
-    assert!(matches!(&refused, Err(OpError::Invalid(why)) if why.contains("without a lifetime")), "{refused:?}");
-    assert_eq!(own_write(&solo.submit(put)).1.expires_ms, 0);
-}
-
-#[test]
-fn requests_fail_until_the_cluster_has_a_ring() {
-    let mut state = formed(3, (3, 2, 2));
-    state.members.pop_last();
-    state.ring = None;
-    let mut solo = Solo::new(1, Limits::default());
-    assert_eq!(solo.refusal(get()), Err(OpError::Forming { joined: 0, expected: 0 }));
-    solo.set_state(&state);
-    assert_eq!(solo.refusal(put("v")), Err(OpError::Forming { joined: 2, expected: 3 }));
-}
-
-#[test]
-fn a_node_without_an_incarnation_reads_but_does_not_write() {
-    let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 99;
-    let mut solo = Solo::member(1, &state);
-    assert_eq!(solo.refusal(put("v")), Err(OpError::NotAdmitted));
-    assert_eq!(sends(&solo.submit(get())).len(), 1);
-    assert!(!solo.node.is_fenced(), "the epoch log still has the previous boot id");
-    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 1;
-    solo.set_state(&state);
-    assert_eq!(solo.node.incarnation(), Incarnation(1));
-    assert_eq!(own_write(&solo.submit(put("v"))).1.dot.incarnation, Incarnation(1));
-}
-
-#[test]
-fn a_later_boot_fences_this_process() {
-    let mut state = formed(3, (3, 2, 2));
-    let mut solo = Solo::member(1, &state);
-    assert!(!solo.node.is_fenced());
-    let member = state.members.get_mut(&NodeId(1)).unwrap();
-    (member.boot_id, member.incarnation) = (99, Incarnation(9));
-    solo.set_state(&state);
-    assert!(solo.node.is_fenced());
-    assert_eq!(solo.node.incarnation(), Incarnation(1), "it keeps its own incarnation");
-    state.members.remove(&NodeId(1));
-    solo.set_state(&state);
-    assert!(solo.node.is_fenced(), "a removed member is fenced");
-}
-
-#[test]
-fn an_answer_to_the_previous_process_is_ignored() {
-    let mut before = solo();
-    let asked = before.submit(put("v"));
-    // The node restarts. Owners may still answer the requests of the previous process.
-    let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&NodeId(1)).unwrap().boot_id = 0x5EED_0000_0000_0000_0000_0004;
-    let mut after = Solo::member(1, &formed(3, (3, 2, 2)));
-    after.node = crate::node::Node::new(crate::node::NodeOptions {
-        me: NodeId(1),
-        boot_id: 0x5EED_0000_0000_0000_0000_0004,
-        limits: Limits::default(),
-        gossip: crate::cluster::gossip::GossipSettings::default(),
-        seed: 1,
-        unverified: Vec::new(),
-    });
-    after.set_state(&state);
-    for peer in [N2, N3] {
-        after.link(peer, true);
-        after.feed(Input::Clock { from: peer, clock: timestamp(0).into() });
-    }
-    let mut out = after.submit(put("another"));
-    for peer in [N2, N3] {
-        out.extend(after.written(peer, tag(&asked), WriteOutcome::Stored));
-    }
-    assert_eq!(reply(&out), None, "no owner has stored this write yet");
-}
-
-/// The member may still run and be stale. A read that counted its answer could miss writes to the new owners.
-#[test]
-fn messages_from_a_member_that_was_declared_dead_are_ignored() {
-    let mut state = formed(3, (3, 2, 2));
-    state.members.get_mut(&N2).unwrap().state = MemberState::Dead;
-    let mut solo = Solo::member(1, &state);
-    let asked = solo.submit(put("v"));
-    assert_eq!(reply(&solo.store_local(&asked)), None);
-    assert_eq!(solo.written(N2, tag(&asked), WriteOutcome::Stored), []);
-    assert_eq!(acks(reply(&solo.written(N3, tag(&asked), WriteOutcome::Stored))), 2);
-    assert_eq!(solo.receive(N2, write_of(&key("k"), version(2, 1, timestamp(0), Some("v")), true)), []);
 }

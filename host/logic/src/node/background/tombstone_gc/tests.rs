@@ -14,7 +14,13 @@ use crate::replica::{hint, merge_writes};
 use crate::testing::{FakeResolver, PARTITION_BITS, job, key, version};
 
 fn limits() -> Limits {
-    Limits { sync_period_ms: 1 << 40, scrub_period_ms: 1 << 40, tombstone_gc: true, move_keep_ms: 0, ..Limits::default() }
+    Limits {
+        sync_period_ms: 1 << 40,
+        scrub_period_ms: 1 << 40,
+        tombstone_gc: true,
+        move_keep_ms: 0,
+        ..Limits::default()
+    }
 }
 
 /// Advances the epoch `count` times, and runs the cluster for a second after each.
