@@ -9,7 +9,13 @@ const PRIVATE: &str = "mks/v1/peer.proto";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("public.bin"), protox::compile(PUBLIC, ["."])?.encode_to_vec())?;
+    let public = protox::compile(PUBLIC, ["."])?;
+    std::fs::write(out.join("public.bin"), public.encode_to_vec())?;
+    let mut paths = Vec::new();
+    for service in public.file.iter().flat_map(|file| &file.service) {
+        paths.extend(service.method.iter().map(|method| format!("/mks.v1.{}/{}", service.name(), method.name())));
+    }
+    std::fs::write(out.join("method_paths.rs"), format!("&{paths:?}"))?;
 
     // `Bytes` fields let keys and values share the receive buffer, without a copy.
     let services = tonic_prost_build::configure().bytes(".").codec_path("crate::codec::BoundedCodec");

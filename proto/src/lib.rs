@@ -22,5 +22,8 @@ pub use status::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX, detail_of, status_of};
 /// The encoded file descriptors of the public services, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
 
+/// The paths of all methods of the public services, such as `/mks.v1.Kv/Put`.
+pub const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_paths.rs"));
+
 /// The value of `ReadOptions.session` that starts a new session.
 pub const NEW_SESSION: &[u8] = &[1];

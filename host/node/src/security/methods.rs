@@ -68,7 +68,7 @@ const fn grpc_method(path: &str) -> &'static Method {
     // `==` on strings is not `const`.
     while !METHODS[index].path.eq_ignore_ascii_case(path) {
         index += 1;
-        assert!(index < METHODS.len(), "a route names a gRPC method that is not listed");
+        assert!(index < METHODS.len(), "a gRPC method has no access rule; add it to METHODS");
     }
     &METHODS[index]
 }
@@ -114,6 +114,15 @@ pub static METHODS: &[Method] = &[
     method("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", User),
     method("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", User),
 ];
+
+// The build fails if a `.proto` file has a method without a rule.
+const _: () = {
+    let mut index = 0;
+    while index < mks_proto::METHOD_PATHS.len() {
+        grpc_method(mks_proto::METHOD_PATHS[index]);
+        index += 1;
+    }
+};
 
 /// All HTTP routes. A route has its own rule only if it has no equivalent gRPC method.
 pub static ROUTES: &[Method] = &[
