@@ -6,6 +6,7 @@ use mks_tests_sim::mutation::Mutation;
 use mks_tests_sim::plan::{Plan, Reduction};
 use mks_tests_sim::run::{Report, Violation, run, shrink};
 use mks_tests_sim::trace::Retention;
+use mks_tests_sim::workloads::Workload;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -33,7 +34,7 @@ struct Options {
     jobs: Option<usize>,
     reduction: Reduction,
     mutation: Option<Mutation>,
-    workload: Option<String>,
+    workload: Option<Workload>,
     trace: bool,
     measure: bool,
     month: bool,
@@ -65,7 +66,12 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--nodes" => options.reduction.nodes = Some(number()?),
             "--operations" => options.reduction.operations = Some(number()?),
             "--without" => options.reduction.without = value.parse()?,
-            "--workload" => options.workload = Some(value),
+            "--workload" => {
+                let known = Workload::ALL.iter().find(|workload| workload.name() == value);
+                let names = || Workload::ALL.map(Workload::name).join(", ");
+                options.workload =
+                    Some(*known.ok_or_else(|| format!("there is no workload {value:?}; use {}", names()))?);
+            }
             "--mutation" => {
                 let known = Mutation::ALL.iter().find(|mutation| mutation.name() == value);
                 options.mutation = Some(*known.ok_or_else(|| format!("there is no mutation {value:?}"))?);
@@ -155,7 +161,7 @@ fn many(options: &Options) -> ExitCode {
                         break;
                     }
                     let plan = plan(from.wrapping_add(at), options);
-                    if options.workload.as_ref().is_some_and(|wanted| wanted != plan.workload.name()) {
+                    if options.workload.is_some_and(|wanted| wanted != plan.workload) {
                         continue;
                     }
                     let outcome = run(&plan, Retention::Nothing);
@@ -241,6 +247,9 @@ fn explain(plan: &Plan, violation: &Violation, options: &Options) {
     let outcome = run(&small, Retention::Lines(LINES_SHOWN));
     println!("smallest: {small}");
     outcome.lines.iter().for_each(|line| println!("  {line}"));
-    println!("again: {}", small.line(&reduction));
-    println!("keep it: add that line to tests/sim/seeds.txt");
+    match (options.measure, options.month) {
+        (true, _) => println!("again: {} --measure", small.line(&reduction)),
+        (_, true) => println!("again: {} --month", small.line(&reduction)),
+        _ => println!("again: {}\nkeep it: add that line to tests/sim/seeds.txt", small.line(&reduction)),
+    }
 }

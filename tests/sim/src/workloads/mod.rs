@@ -43,6 +43,18 @@ pub enum Workload {
 }
 
 impl Workload {
+    pub const ALL: [Self; 10] = [
+        Self::Registers,
+        Self::Deletes,
+        Self::Batches,
+        Self::Tombstones,
+        Self::Carts,
+        Self::Sets,
+        Self::Unions,
+        Self::Joins,
+        Self::Counts,
+        Self::Additions,
+    ];
     /// The last-write-wins workloads, except `Tombstones`, which has its own plans.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
