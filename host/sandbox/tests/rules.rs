@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use tempfile::TempDir;
 
+const FIRST_WRITE_WINS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/first-write-wins.wasm"));
+const KEEP_SIBLINGS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/keep-siblings.wasm"));
+
 static SHARED: LazyLock<(TempDir, Arc<Sandbox>)> = LazyLock::new(sandbox);
 
 fn hash_of(name: &str) -> ResolverHash {
@@ -80,7 +83,12 @@ proptest! {
 #[test]
 fn every_built_in_resolver_obeys_the_laws() {
     let (_home, sandbox) = sandbox();
-    for (name, bytes) in [("lww", handwritten::LWW), ("longest", handwritten::LONGEST)] {
+    for (name, bytes) in [
+        ("lww", handwritten::LWW),
+        ("longest", handwritten::LONGEST),
+        ("first-write-wins", FIRST_WRITE_WINS),
+        ("keep-siblings", KEEP_SIBLINGS),
+    ] {
         let Ok(Plugin::Resolver(resolver)) = sandbox.inspect(name, bytes) else { panic!("{name} is a resolver") };
         let options = Options { cases: 300, ..Options::default() };
         let passed = check::resolver(&resolver, &[], &options).unwrap_or_else(|broken| panic!("{name}: {broken}"));
