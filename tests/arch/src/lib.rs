@@ -1,6 +1,6 @@
 //! Tests of the repository itself: links lead somewhere, words are plain, and crates depend only on those below them.
 //!
-//! **What is absent:** anything that runs a node. These tests read files.
+//! These tests only read files. None of them runs a node.
 #![cfg(test)]
 
 use std::collections::BTreeSet;
@@ -11,9 +11,9 @@ mod order;
 mod prose;
 mod words;
 
-/// Longest source file; beyond it there are two ideas in it.
+/// The most lines of a source file. A longer file has more than one job.
 const FILE_LINES_MAX: usize = 600;
-/// Rooms and ours that each may depend on, as the map says.
+/// The crates of this workspace that each crate may depend on.
 const EDGES: [(&str, &[&str]); 13] = [
     ("host/logic", &[]),
     ("host/store", &["mks-logic"]),
@@ -32,9 +32,9 @@ const EDGES: [(&str, &[&str]); 13] = [
     ("guest-sdk/bindgen", &[]),
     ("guest-sdk/laws", &[]),
 ];
-/// What plugins may use beside the SDK: code that computes, and asks nobody for anything.
+/// What plugins may use beside the SDK: code that computes, without any I/O.
 const PLUGIN_CRATES: [&str; 4] = ["blake3", "chacha20poly1305", "lz4_flex", "xxhash-rust"];
-/// Crates that are heavy or hard to replace, and the only rooms that may name them.
+/// Crates that are heavy or hard to replace, and the only crates of this workspace that may depend on them.
 const DOORS: [(&str, &[&str]); 12] = [
     ("wasmtime", &["host/sandbox"]),
     ("fjall", &["host/store"]),
@@ -63,7 +63,7 @@ fn read(path: &Path) -> String {
 fn crates() -> Vec<String> {
     let mut found = vec!["guest-sdk".to_owned(), "operator".to_owned(), "proto".to_owned()];
     for parent in ["guest-sdk", "host", "plugins", "tests"] {
-        for entry in std::fs::read_dir(root().join(parent)).expect("the room exists").flatten() {
+        for entry in std::fs::read_dir(root().join(parent)).expect("the folder exists").flatten() {
             if entry.path().join("Cargo.toml").is_file() {
                 found.push(format!("{parent}/{}", entry.file_name().display()));
             }
@@ -112,11 +112,11 @@ fn without_comment(line: &str) -> &str {
     start.map_or(line, |at| &line[..at])
 }
 
-/// Names on the left side of a crate's dependency tables. Development dependencies are no walls of the product.
-fn dependencies(room: &str) -> BTreeSet<String> {
+/// Names on the left side of a crate's dependency tables. Development dependencies are left out.
+fn dependencies(member: &str) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut inside = false;
-    for line in read(&root().join(room).join("Cargo.toml")).lines() {
+    for line in read(&root().join(member).join("Cargo.toml")).lines() {
         if line.starts_with('[') {
             let table = line.trim_matches(['[', ']']);
             inside = table.ends_with("dependencies") && !table.ends_with("dev-dependencies");
@@ -131,15 +131,15 @@ fn dependencies(room: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn rooms_depend_only_on_rooms_below_them() {
-    for (room, allowed) in EDGES {
-        let ours: BTreeSet<String> = dependencies(room).into_iter().filter(|name| name.starts_with("mks")).collect();
+fn crates_depend_only_on_the_crates_that_the_architecture_allows() {
+    for (member, allowed) in EDGES {
+        let ours: BTreeSet<String> = dependencies(member).into_iter().filter(|name| name.starts_with("mks")).collect();
         let allowed: BTreeSet<String> = allowed.iter().map(ToString::to_string).collect();
-        assert!(ours.is_subset(&allowed), "{room} depends on {ours:?}, but may only on {allowed:?}");
+        assert!(ours.is_subset(&allowed), "{member} depends on {ours:?}, but may only on {allowed:?}");
     }
-    let checked = |room: &&String| !room.starts_with("plugins/") && !room.starts_with("tests/");
-    for room in crates().iter().filter(checked) {
-        assert!(EDGES.iter().any(|(known, _)| known == room), "EDGES does not say what {room} may depend on");
+    let checked = |member: &&String| !member.starts_with("plugins/") && !member.starts_with("tests/");
+    for member in crates().iter().filter(checked) {
+        assert!(EDGES.iter().any(|(known, _)| known == member), "EDGES does not say what {member} may depend on");
     }
     for plugin in crates().iter().filter(|name| name.starts_with("plugins/")) {
         let all = dependencies(plugin);
@@ -150,17 +150,17 @@ fn rooms_depend_only_on_rooms_below_them() {
 
 #[test]
 fn a_heavy_crate_has_one_door() {
-    for room in crates() {
-        let names = dependencies(&room);
+    for member in crates() {
+        let names = dependencies(&member);
         for (heavy, doors) in DOORS {
             let family = |name: &String| name == heavy || name.starts_with(&format!("{heavy}-"));
-            assert!(doors.contains(&room.as_str()) || !names.iter().any(family), "{room} depends on {heavy}");
+            assert!(doors.contains(&member.as_str()) || !names.iter().any(family), "{member} depends on {heavy}");
         }
     }
 }
 
 #[test]
-fn the_logic_can_not_reach_the_world() {
+fn the_logic_has_no_io_and_no_random_order() {
     let text = read(&root().join("host/logic/src/lib.rs"));
     assert!(text.contains("no_std"), "without the standard library there is no clock, socket, disk or thread");
     let mut files = Vec::new();
@@ -175,13 +175,13 @@ fn the_logic_can_not_reach_the_world() {
 }
 
 #[test]
-fn no_file_grows_beyond_one_idea() {
+fn no_file_is_longer_than_the_limit() {
     let mut files = vec![root().join("dev")];
     files.extend(
         std::fs::read_dir(root().join("scripts")).expect("the folder exists").flatten().map(|file| file.path()),
     );
-    for room in crates() {
-        rust_files(&root().join(room), &mut files);
+    for member in crates() {
+        rust_files(&root().join(member), &mut files);
     }
     for file in files {
         let lines = read(&file).lines().count();

@@ -1,45 +1,95 @@
-//! Words that make prose hard to read. Their counts may only fall.
+//! Words that hide the actor, or are private to this code base. Neither prose nor identifiers may contain them.
 
 use crate::words::{is_one_of, shown, written};
 use crate::{read, root};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// Languages in which only comments and strings are prose. All of any other file is.
 const CODE: [&str; 6] = ["rs", "proto", "wit", "js", "c", "h"];
-/// A count that is lower than its limit by this part, and by at least [`FEW`], must lower the limit.
-const CLEARLY_LOWER_PERCENT: usize = 10;
-/// See [`CLEARLY_LOWER_PERCENT`].
-const FEW: usize = 5;
 
-/// A word or phrase in all its forms, how often it may stand in the repository, and what to write instead.
-struct Word {
-    forms: &'static [&'static str],
-    limit: usize,
-    instead: &'static str,
-}
+/// The forms of a word or phrase, and what to write instead.
+type Banned = (&'static [&'static str], &'static str);
 
-const WORDS: [Word; 13] = [
-    Word { forms: &["whoever", "whomever"], limit: 127, instead: "client, coordinator, replica, operator" },
-    Word { forms: &["nobody"], limit: 290, instead: "no client, no replica" },
-    Word { forms: &["somebody", "anybody", "everybody"], limit: 159, instead: "a client, any node, all replicas" },
-    Word { forms: &["mend", "mends", "mended", "mending"], limit: 61, instead: "repair, restore" },
-    Word { forms: &["anew"], limit: 38, instead: "again" },
-    Word { forms: &["shall"], limit: 60, instead: "must, will, should" },
-    Word { forms: &["in the place of", "in its place"], limit: 34, instead: "instead of, replaces" },
-    Word { forms: &["so many", "so much"], limit: 97, instead: "up to N, this number of" },
-    Word { forms: &["any more"], limit: 73, instead: "no longer" },
-    Word { forms: &["for ever"], limit: 24, instead: "permanently, never ends" },
-    Word { forms: &["at last"], limit: 2, instead: "finally, or nothing" },
-    Word { forms: &["once more"], limit: 35, instead: "again" },
-    Word { forms: &["lie of the disk", "lies of the disk"], limit: 4, instead: "silent corruption" },
+/// Banned in comments, strings and pages.
+const IN_PROSE: [Banned; 13] = [
+    (&["whoever", "whomever"], "client, coordinator, replica, operator"),
+    (&["nobody"], "no client, no replica"),
+    (&["somebody", "anybody", "everybody"], "a client, any node, all replicas"),
+    (&["mend", "mends", "mended", "mending"], "repair, restore"),
+    (&["anew"], "again"),
+    (&["shall"], "must, will, should"),
+    (&["in the place of", "in its place"], "instead of, replaces"),
+    (&["so many", "so much"], "up to N, this number of"),
+    (&["any more"], "no longer"),
+    (&["for ever"], "permanently, never ends"),
+    (&["at last"], "finally, or nothing"),
+    (&["once more"], "again"),
+    (&["lie of the disk", "lies of the disk"], "silent corruption"),
 ];
 
-/// Comments and strings of a source file whose comments begin with slashes.
-fn comments_and_strings(code: &str) -> String {
-    let mut prose = String::new();
-    let mut rest = code;
+/// Texts with a banned word that can't change: a released JSON key and metric label, and a cipher's test vector.
+const FIXED_TEXTS: [&str; 4] = ["\"mended\"", "`mended`", "\"mended=", "what was stored once is read for ever"];
+
+/// Banned as a part of an identifier in Rust code.
+const IN_IDENTIFIERS: [Banned; 26] = [
+    (&["town"], "test cluster"),
+    (&["seal", "seals", "sealed", "sealing", "sealer", "unseal", "unsealed"], "watermark, gc; sign; encrypt"),
+    (&["settle", "settles", "settled", "settling", "settler", "unsettled"], "resolve"),
+    (&["figure", "figures"], "stats"),
+    (&["look", "looks", "looked"], "scan, check, lookup"),
+    (&["opening", "openings"], "boot id"),
+    (&["outline", "outlines"], "record meta, meta cache"),
+    (&["told"], "output, reported"),
+    (&["dice"], "rng"),
+    (&["stamp", "stamps", "stamped", "restamp", "restamps"], "timestamp"),
+    (&["room", "rooms"], "space, capacity"),
+    (&["guest", "guests"], "plugin"),
+    (&["sums"], "digests"),
+    (&["owe", "owes", "owed", "owing", "debt", "debts", "pay", "paid"], "pending hints, deliver"),
+    (&["past"], "context, superseded"),
+    (&["mend", "mends", "mended", "mending"], "repair, restore"),
+    (&["standing", "standings"], "member state"),
+    (&["wish", "wishes"], "change request"),
+    (&["absorb", "absorbs", "absorbed"], "merge"),
+    (&["floor"], "watermark, min, baseline"),
+    (&["stand in", "stand ins"], "fallback"),
+    (&["seat", "seats", "seated"], "replica set, slot"),
+    (&["pump"], "event loop"),
+    (&["mint", "mints", "minted"], "allocate a dot"),
+    (&["recall", "recalls", "recalled"], "dedup"),
+    (&["nobody", "whoever", "somebody"], "none, the actor's name"),
+];
+
+/// Identifiers that keep a banned word because users or the standard library define them, and where they may occur.
+const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 5] = [
+    // The fields of admin.proto.
+    (
+        "mended mended_ms sealed seals SealStatus settled standing Standing set_standing wish Wish wishes",
+        &["host/cli/", "host/node/src/api/", "host/node/tests/", "operator/"],
+    ),
+    // The plugin contracts, their generated bindings, and the SDK.
+    (
+        "Figures figures Guest GuestIndices Opening opening Seal SETTLE settle settles_at_read settling",
+        &["guest-sdk/", "host/sandbox/", "plugins/"],
+    ),
+    // The JSON report and the hidden command of `mks bench`.
+    (
+        "BenchFloorNode floor floor_cpu_us_per_op floor_foreign_cores floor_ops_per_s p99_over_floor",
+        &["host/bench/", "host/cli/src/lib.rs"],
+    ),
+    // The state of an engine on trial and the code of a warning, which operators see. Both are about opening a store.
+    ("Opening StoreOpening", &["host/logic/src/port/store.rs", "host/node/"]),
+    ("mks_guest_sdk floor_char_boundary", &[""]),
+];
+
+/// Splits a source file whose comments begin with slashes into its code, and its comments and strings.
+fn code_and_prose(source: &str) -> (String, String) {
+    let (mut code, mut prose) = (String::new(), String::new());
+    let mut rest = source;
     while let Some(at) = rest.find(['/', '"', '\'']) {
         let before = &rest[..at];
+        code.extend([before, " "]);
         rest = &rest[at..];
         let length = if rest.starts_with("//") {
             rest.find('\n').unwrap_or(rest.len())
@@ -56,7 +106,7 @@ fn comments_and_strings(code: &str) -> String {
         prose.push('\n');
         rest = &rest[length..];
     }
-    prose
+    (code + rest, prose)
 }
 
 /// Bytes of the string that `text` begins with. What stands before it says whether it is a raw one.
@@ -90,48 +140,78 @@ fn words(prose: &str) -> Vec<String> {
     parts.filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
 }
 
-fn count(words: &[String], form: &str) -> usize {
-    let form: Vec<&str> = form.split(' ').collect();
-    words.windows(form.len()).filter(|window| window.iter().eq(&form)).count()
+/// The words of an identifier in snake case or camel case.
+fn words_of_identifier(identifier: &str) -> Vec<String> {
+    let mut spaced = String::new();
+    for character in identifier.chars() {
+        if character.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(if character == '_' { ' ' } else { character });
+    }
+    words(&spaced)
 }
 
-/// Words of every file that people wrote, but for the tables of these tests.
-fn all_words() -> Vec<Vec<String>> {
-    let mut files: Vec<PathBuf> = Vec::new();
+/// Each banned form in these words, with its replacement.
+fn findings(words: &[String], banned: &[Banned]) -> Vec<String> {
+    let text = format!(" {} ", words.join(" "));
+    let forms = banned.iter().flat_map(|(forms, instead)| forms.iter().map(move |form| (form, instead)));
+    let found = forms.filter(|(form, _)| text.contains(&format!(" {form} ")));
+    found.map(|(form, instead)| format!("{form:?}; write: {instead}")).collect()
+}
+
+/// Every file that people wrote, except these tests, whose tables hold the banned words.
+fn files() -> Vec<PathBuf> {
+    let mut files = Vec::new();
     written(&root(), &mut files);
     files.retain(|file| !shown(file).starts_with("tests/arch/"));
-    let prose = |file: &PathBuf| {
-        let text = read(file);
-        if is_one_of(file, &CODE) { comments_and_strings(&text) } else { text }
-    };
-    files.iter().map(|file| words(&prose(file))).collect()
+    files
 }
 
 #[test]
-fn words_that_hide_the_actor_only_become_fewer() {
-    let files = all_words();
+fn no_prose_has_a_word_that_hides_the_actor() {
     let mut wrong = Vec::new();
-    for Word { forms, limit, instead } in WORDS {
-        let found: usize = forms.iter().map(|form| files.iter().map(|words| count(words, form)).sum::<usize>()).sum();
-        let lower = limit.saturating_sub(found);
-        if found > limit {
-            wrong.push(format!("{forms:?}: {found}, at most {limit} are allowed. Write: {instead}"));
-        } else if lower >= FEW && lower * 100 >= limit * CLEARLY_LOWER_PERCENT {
-            wrong.push(format!("{forms:?}: {found} are left. Lower the limit of {limit} to that in tests/arch"));
+    for file in files() {
+        let prose = if is_one_of(&file, &CODE) { code_and_prose(&read(&file)).1 } else { read(&file) };
+        let prose = FIXED_TEXTS.iter().fold(prose, |prose, fixed| prose.replace(fixed, " "));
+        wrong.extend(findings(&words(&prose), &IN_PROSE).iter().map(|found| format!("{}: {found}", shown(&file))));
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn no_identifier_has_a_private_word() {
+    let (mut wrong, mut users) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
+    for file in files().iter().filter(|file| is_one_of(file, &["rs"])) {
+        let code = code_and_prose(&read(file)).0;
+        let identifiers: BTreeSet<&str> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
+        identifiers.into_iter().for_each(|name| users.entry(name.to_owned()).or_default().push(shown(file)));
+    }
+    assert!(users.len() > 5_000, "the identifiers were not found");
+    for (name, paths) in users {
+        let is_public = |path: &&String| {
+            let mut lists = PUBLIC_IDENTIFIERS.iter().filter(|(names, _)| names.split(' ').any(|known| known == name));
+            lists.any(|(_, places)| places.iter().any(|place| path.starts_with(place)))
+        };
+        for found in findings(&words_of_identifier(&name), &IN_IDENTIFIERS) {
+            wrong
+                .extend(paths.iter().filter(|path| !is_public(path)).map(|path| format!("{path}: {name} has {found}")));
         }
     }
-    assert!(wrong.is_empty(), "`git grep -niw WORD` shows where they are: {wrong:#?}");
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
-fn a_phrase_is_found_in_comments_and_strings_and_not_in_code() {
-    let code = r##"
+fn prose_and_identifiers_are_told_apart() {
+    let source = r##"
         /// It takes so
-        /// many. // so many
-        fn so_many<'a>(mend: &'a str) { let x = ("so \"many", 'm', '"', r#"so "many"#, '\'', mend / so * many); }
-        /* so many */
+        /// many.
+        fn call_stand_ins<'a>(anew: &'a str) { let x = ("for \"ever", 'm', '"', r#"at "last"#, '\'', MintDot / b); }
+        /* once more */
     "##;
-    let words = words(&comments_and_strings(code));
-    assert_eq!(count(&words, "so many"), 5);
-    assert_eq!(count(&words, "mend"), 0);
+    let (code, prose) = code_and_prose(source);
+    assert_eq!(findings(&words(&prose), &IN_PROSE).len(), 4);
+    assert!(code.contains("call_stand_ins") && code.contains("MintDot") && !code.contains("ever"), "{code}");
+    let count = |identifier| findings(&words_of_identifier(identifier), &IN_IDENTIFIERS).len();
+    assert_eq!(["call_stand_ins", "MintDot", "STAMP_BITS", "timestamp", "lookup"].map(count), [1, 1, 1, 0, 0]);
 }

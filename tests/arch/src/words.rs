@@ -94,9 +94,9 @@ fn breaches(path: &str, code: &str) -> Vec<String> {
 #[test]
 fn what_is_banned_has_a_replacement_and_is_not_there() {
     let mut found = Vec::new();
-    for room in crates() {
+    for member in crates() {
         let mut files = Vec::new();
-        rust_files(&root().join(room), &mut files);
+        rust_files(&root().join(member), &mut files);
         for file in files {
             let path = shown(&file);
             let test = ["/tests.rs", "/testing.rs"].iter().any(|end| path.ends_with(end)) || path.contains("/tests/");
