@@ -204,7 +204,7 @@ pub trait StorageAdapter {
     /// All options that the adapter accepts. The SDK rejects any other option before it calls [`Self::open`].
     const OPTIONS: &'static [OptionDoc];
 
-    /// Validates the configuration and returns the plan for opening the engine.
+    /// Validates the operator's options, and returns which storage engine the node must open, and with which settings.
     ///
     /// # Errors
     /// If the configuration is invalid. The node reports the reason and does not start.
@@ -223,7 +223,7 @@ pub(crate) fn owned(options: &[(&str, &str)]) -> Vec<(String, String)> {
     options.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
 }
 
-/// Implements the generated `Guest` trait for a [`StorageAdapter`].
+/// Connects a [`StorageAdapter`] to the component's exports, through the `Guest` trait that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);

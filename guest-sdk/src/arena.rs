@@ -76,8 +76,8 @@ mod wasm {
 
     struct State {
         front: Region,
-        /// The memory added with `memory.grow` once `front` is full. It is contiguous, because only the arena grows the
-        /// memory.
+        /// The memory added with `memory.grow` once the static buffer is full. It is contiguous, because only this
+        /// allocator grows the memory.
         back: Region,
         /// The number of allocations that have not been freed.
         alive: usize,
@@ -103,7 +103,7 @@ mod wasm {
 
         #[allow(clippy::mut_from_ref)]
         fn state(&self) -> &mut State {
-            // SAFETY: single-threaded, and every caller drops the reference before it returns.
+            // SAFETY: plugins are single-threaded, and every caller drops this mutable reference before it returns.
             let state = unsafe { &mut *self.state.get() };
             if state.front.end == 0 {
                 let start = self.front.get() as usize;
@@ -134,7 +134,7 @@ mod wasm {
                 Ok(address) => return Some(address),
                 Err(missing) => missing,
             };
-            // The first block of a new region may need padding, so reserve `align` extra bytes.
+            // The first allocation in newly grown memory may need padding, so reserve `align` extra bytes.
             let pages = missing.checked_add(layout.align())?.div_ceil(PAGE_BYTES);
             let old_end = memory_size(0) * PAGE_BYTES;
             if memory_grow(0, pages) == usize::MAX {

@@ -5,28 +5,28 @@
 #[rustfmt::skip]
 pub mod resolver;
 
-/// Combines with `resolver` to form the `value-resolver` world.
+/// The bindings that a resolver needs to read values. With `resolver`, they form the WIT world `value-resolver`.
 #[rustfmt::skip]
 pub mod settling;
 
 #[rustfmt::skip]
 pub mod datatype;
 
-/// Combines with `datatype` to form the `delta-datatype` world.
+/// The bindings for summaries and diffs of CRDT states. With `datatype`, they form the WIT world `delta-datatype`.
 #[rustfmt::skip]
 pub mod summaries;
 
 #[rustfmt::skip]
 pub mod storage_adapter;
 
-/// Combines with `storage_adapter` to form the `value-adapter` world.
+/// The bindings for transforming stored values. With `storage_adapter`, they form the WIT world `value-adapter`.
 #[rustfmt::skip]
 pub mod seeing;
 
 #[rustfmt::skip]
 pub mod storage_engine;
 
-/// Debug output. It is behind a feature so that built-in plugins do not import it.
+/// The bindings for a plugin's debug output. They are behind a feature so that built-in plugins do not import them.
 #[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
 #[rustfmt::skip]
 pub mod author;

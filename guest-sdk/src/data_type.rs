@@ -67,8 +67,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// Returns the actor that runs the update. Each actor updates a key sequentially, starting from a state that
-    /// includes all its earlier updates.
+    /// Returns the actor (node and incarnation) that runs the update. Each actor updates a key sequentially, starting
+    /// from a state that includes all its earlier updates.
     #[must_use]
     pub const fn actor(&self) -> Actor {
         (self.node, self.incarnation)
@@ -99,14 +99,14 @@ pub trait State: Default + Clone {
 /// The result of a successful operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change<S> {
-    /// The delta that the SDK joins into the state.
+    /// The operation's effect as a delta, which the SDK merges into the key's state.
     pub delta: S,
     /// The reply for the client that sent the operation.
     pub reply: Option<Vec<u8>>,
 }
 
 impl<S> Change<S> {
-    /// Creates a change without a reply for the client.
+    /// Creates the result of an operation that has a delta, but no reply for the client.
     pub const fn silent(delta: S) -> Self {
         Self { delta, reply: None }
     }
@@ -133,8 +133,8 @@ pub trait DataType {
     /// If the query is invalid. The client receives the error text.
     fn query(state: &Self::State, question: &[u8]) -> Result<Vec<u8>, String>;
 
-    /// Generates a typical operation for the law checker, for example with [`crate::Random`]. The same seed must give
-    /// the same operation. If the result is `None`, the checker generates bytes itself, which [`Self::update`] may
+    /// Generates a typical operation for property-based tests, for example with [`crate::Random`]. The same seed must
+    /// give the same operation. If the result is `None`, the tests use arbitrary bytes, which [`Self::update`] may
     /// reject.
     fn sample(seed: u64) -> Option<Vec<u8>> {
         let _ = seed;
@@ -220,7 +220,7 @@ impl<D: DataType> Plain<D> {
     }
 }
 
-/// Implements the generated `Guest` traits for a [`DataType`].
+/// Connects a [`DataType`] to the component's exports, through the `Guest` traits that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<D>(PhantomData<D>);

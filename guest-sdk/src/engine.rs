@@ -83,8 +83,8 @@ use std::rc::Rc;
 pub use files::Error as FileError;
 pub use wit::{Failure, Figures};
 
-/// The bytes that each entry counts towards the page limit besides its key and value. This bounds pages of empty
-/// entries.
+/// The overhead in bytes that each entry adds to the size of a scan result, besides its key and value. It bounds the
+/// number of empty entries in one result.
 const ENTRY_BYTES: usize = 16;
 
 /// The private directory of an engine. The `files` interface in `storage-engine.wit` specifies the guarantees of each
@@ -131,7 +131,7 @@ impl fmt::Debug for Opening {
     }
 }
 
-/// One change in a [`Batch`].
+/// One put or delete in a write [`Batch`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Change<'a> {
@@ -143,7 +143,7 @@ pub enum Change<'a> {
     DeleteRange { table: u8, start: &'a [u8], end: &'a [u8] },
 }
 
-/// A list of changes that an engine must apply atomically and in order.
+/// A list of puts and deletes that an engine must apply atomically and in order.
 #[derive(Debug)]
 pub struct Batch(pub(crate) wit::Batch);
 
@@ -182,7 +182,7 @@ impl<'a> FromIterator<Change<'a>> for Batch {
     }
 }
 
-/// Splits the concatenated bytes in `column` into rows at the offsets in `ends`.
+/// Splits `column`, a concatenation of byte strings, at the end offsets in `ends`.
 pub(crate) fn rows<'a>(column: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item = &'a [u8]> {
     let mut start = 0;
     ends.iter().map(move |end| {
@@ -192,7 +192,7 @@ pub(crate) fn rows<'a>(column: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item 
     })
 }
 
-/// Returns the end offset of the last row. It always fits in a `u32`, because a component's memory is far below 4 GiB.
+/// Returns the length of a buffer as a `u32` offset. It always fits, because a plugin's memory is far below 4 GiB.
 fn end_of(column: &[u8]) -> u32 {
     u32::try_from(column.len()).unwrap_or(u32::MAX)
 }
@@ -231,7 +231,7 @@ impl Page {
         Self { found, bytes: 0, bytes_max: bytes_max as usize }
     }
 
-    /// Adds the next entry. Returns false if the page is full after this entry, in which case the scan must stop.
+    /// Adds the next entry to the scan result. Returns false if the result is then full, and the scan must stop.
     #[must_use = "the scan must stop when the page is full"]
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.found.keys.extend_from_slice(key);
@@ -269,23 +269,24 @@ pub trait StorageEngine: Sized + 'static {
     /// If the batch cannot be written. No change may have been applied, unless the error is [`Failure::Broken`].
     fn write(&mut self, batch: &Batch) -> Result<(), Failure>;
 
-    /// Takes a snapshot of all tables, which later batches must not affect. The SDK drops it when the node closes the
-    /// view.
+    /// Takes a snapshot (view) of all tables, which later writes must not affect. The SDK drops the snapshot when the
+    /// node closes it.
     fn view(&mut self) -> Self::View;
 
-    /// Returns the value of a key in `view`, or the current value if `view` is `None`.
+    /// Returns the value of a key in the snapshot `view`, or the current value if `view` is `None`.
     ///
     /// # Errors
     /// If the value cannot be read from disk.
     fn get(&mut self, view: Option<&Self::View>, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, Failure>;
 
-    /// Pushes the entries of `range` onto `page` in key order, until the page is full.
+    /// Adds the entries of `range` to the result `page` in key order, until `page` is full.
     ///
     /// # Errors
     /// If an entry cannot be read from disk.
     fn scan(&mut self, view: &Self::View, range: Range<'_>, page: &mut Page) -> Result<(), Failure>;
 
-    /// Returns the engine's statistics. It should be cheap, because the host calls it after each batch.
+    /// Returns the engine's statistics. This function should be cheap, because the node calls it after each write
+    /// batch.
     fn figures(&self) -> Figures;
 
     /// Runs one step of background work, such as compaction. Returns true if more work remains.
@@ -320,7 +321,7 @@ impl From<FileError> for Failure {
     }
 }
 
-/// An open engine and its open views. Its methods mirror the `engine` interface of the contract.
+/// An open engine and its open snapshots. The methods mirror the `engine` interface in `storage-engine.wit`.
 #[doc(hidden)]
 pub struct Running<E: StorageEngine> {
     engine: E,
@@ -386,7 +387,7 @@ pub trait Home {
     fn with<T>(work: impl FnOnce(&mut Option<Running<Self::Engine>>) -> T) -> T;
 }
 
-/// Implements the generated `Guest` trait for a [`StorageEngine`].
+/// Connects a [`StorageEngine`] to the component's exports, through the `Guest` trait that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<H>(PhantomData<H>);

@@ -9,9 +9,9 @@ use crate::bindings::resolver::my_key_store::common::types::Info;
 use core::marker::PhantomData;
 use core::ops::Range;
 
-/// The bit in the `marks` column that is set for a tombstone.
+/// The bit that marks a version as a tombstone, in the flags that the node passes to a resolver.
 const TOMBSTONE: u8 = 1;
-/// The result of `by-metadata` that keeps all versions.
+/// The code that a resolver's `by-metadata` export returns to keep all versions of a conflict.
 const KEEP_ALL: u32 = 0xFFFF_FFFE;
 
 /// The metadata of one version in a conflict. `node`, `incarnation` and `counter` form its dot, a unique id.
@@ -71,7 +71,7 @@ pub(crate) fn resolve_batch(batch: &Columns, mut answer: impl FnMut(Conflict<'_>
     batch.ends.iter().map(each).collect()
 }
 
-/// Encodes a verdict as a result of the contract's `by-metadata`.
+/// Encodes a resolver's verdict as the number that the `by-metadata` export returns to the node.
 pub(crate) fn encode_verdict(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Keep(index) => u32::try_from(index).expect("a position within a list of less than 2^32 rows"),
@@ -205,7 +205,7 @@ fn columns(conflicts: &[&[Sibling]]) -> Columns {
     }
 }
 
-/// Implements the generated `Guest` trait for a [`Resolver`].
+/// Connects a [`Resolver`] to the component's exports, through the `Guest` trait that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<R>(PhantomData<R>);

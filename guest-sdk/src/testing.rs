@@ -1,4 +1,4 @@
-//! The native test kit for plugins: law checks and simulated replicas that run under `cargo test`.
+//! The native test kit for plugins: property-based checks and simulated replicas that run under `cargo test`.
 //!
 //! The checks generate the same histories that `mks plugin check` runs against the compiled component.
 //!
@@ -29,7 +29,7 @@ use mks_laws::{Answer, DataType as TestedType, Effect, Life, Resolver as Tested,
 pub use engine::{Opened, assert_engine, check_engine};
 pub use mks_laws::{Broken, Disk, Law, Options, Passed};
 
-/// Searches for a history in which a resolver violates a law.
+/// Searches random test histories for a case in which a resolver violates a law, such as commutativity.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -37,7 +37,7 @@ pub fn check_resolver<R: Resolver>(options: &Options) -> Result<Passed, Box<Brok
     mks_laws::check_resolver(&ByMetadata::<R>(PhantomData), options)
 }
 
-/// Searches for a history in which a value resolver violates a law.
+/// Searches random test histories for a case in which a value resolver violates a law, such as commutativity.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -45,7 +45,7 @@ pub fn check_value_resolver<R: ValueResolver>(options: &Options) -> Result<Passe
     mks_laws::check_resolver(&ByValue::<R>(PhantomData), options)
 }
 
-/// Searches for a history in which a data type violates a law.
+/// Searches random test histories for a case in which a data type violates a law, such as commutativity.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -53,7 +53,7 @@ pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Bro
     mks_laws::check_data_type(&Native::<D> { diff: None, kind: PhantomData }, options)
 }
 
-/// Searches for a history in which a data type violates a law, including the law for [`Summary`].
+/// Like [`check_data_type`], but also checks that [`Summary::diff`] returns all that a peer's state lacks.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -250,7 +250,7 @@ impl<R: ValueResolver> Resolver for MetadataPass<R> {
     const VERSION: &'static str = R::VERSION;
 
     fn settle(conflict: resolver::Conflict<'_>) -> Verdict {
-        // An out-of-range index signals that the conflict must be resolved by value.
+        // Return an out-of-range index to signal that the resolver needs the values to decide this conflict.
         R::by_metadata(conflict).unwrap_or(Verdict::Keep(conflict.len()))
     }
 }

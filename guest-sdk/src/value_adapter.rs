@@ -54,7 +54,7 @@ pub struct Started {
     /// The name of the stored format: 1 to 128 printable ASCII characters. Adapters with the same format name must be
     /// able to read each other's values.
     pub form: String,
-    /// The number of random bytes that [`ValueAdapter::pack`] needs for each row, at most 64.
+    /// The number of random bytes that [`ValueAdapter::pack`] needs for each value, for example as a nonce. At most 64.
     pub random_bytes: u32,
 }
 
@@ -95,24 +95,24 @@ impl Secrets {
     }
 }
 
-/// One value to pack or unpack.
+/// One value that the adapter must encode (`pack`) or decode (`unpack`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
     /// Identifies the value uniquely within the store. Empty unless [`ValueAdapter::SEES_KEYS`] is true.
     pub name: &'a [u8],
     /// The original value in [`ValueAdapter::pack`], or the stored bytes in [`ValueAdapter::unpack`].
     pub value: &'a [u8],
-    /// In `pack`, [`Started::random_bytes`] fresh random bytes. Empty in `unpack`.
+    /// New random bytes for encoding this value, as many as [`Started::random_bytes`] requests. Empty when decoding.
     pub random: &'a [u8],
 }
 
-/// The reason why a stored value cannot be unpacked.
+/// The reason why an adapter cannot decode a stored value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreadable {
-    /// The bytes are corrupt, or were packed under a different row name.
+    /// The stored bytes are corrupt, or were encoded for a different table or key.
     Damaged,
-    /// The bytes claim a different encryption key, or a format other than [`Started::form`]. The node treats this as
-    /// corruption too, but counts it separately.
+    /// The stored bytes name a different encryption key, or a format other than [`Started::form`]. The node treats them
+    /// as corrupt, but counts them separately from other corrupt values.
     Foreign,
 }
 
@@ -126,7 +126,7 @@ pub trait ValueAdapter {
     const OPTIONS: &'static [OptionDoc];
     /// Whether the host fills in [`Row::name`], which contains the value's table and key.
     const SEES_KEYS: bool;
-    /// Working memory shared by the rows of one call, such as lookup tables and buffers. Use `()` if none is needed.
+    /// Working memory that all values of one call share, such as lookup tables and buffers. Use `()` if none is needed.
     type Scratch: Default;
 
     /// Validates the operator's options and secrets when the node starts.
@@ -135,7 +135,7 @@ pub trait ValueAdapter {
     /// If the options or secrets are invalid. The node reports the reason and does not start.
     fn start(config: &Config, secrets: &Secrets) -> Result<Started, Refusal>;
 
-    /// Encodes a value and appends the bytes to store to `out`. They may be at most 1,024 bytes longer than the value.
+    /// Encodes a value for storage, and appends the result to `out`. Encoding may add at most 1,024 bytes.
     fn pack(settings: &[u8], row: Row<'_>, scratch: &mut Self::Scratch, out: &mut Vec<u8>);
 
     /// Decodes stored bytes and appends the original value to `out`. It must handle arbitrary input.
@@ -176,7 +176,7 @@ impl<A: ValueAdapter> Opened<A> {
         &self.started
     }
 
-    /// Packs one value.
+    /// Encodes one value as the adapter would for storage.
     #[must_use]
     pub fn pack(&self, name: &[u8], value: &[u8], random: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -184,7 +184,7 @@ impl<A: ValueAdapter> Opened<A> {
         out
     }
 
-    /// Unpacks one value.
+    /// Decodes the stored bytes of one value.
     ///
     /// # Errors
     /// If the adapter cannot decode the bytes under this name.
@@ -195,13 +195,13 @@ impl<A: ValueAdapter> Opened<A> {
     }
 }
 
-/// Implements the generated `Guest` traits for a [`ValueAdapter`].
+/// Connects a [`ValueAdapter`] to the component's exports, through the `Guest` traits that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// A placeholder for the plan's required `tuning` field. The node ignores it, because the next adapter selects the
-/// engine.
+/// Placeholder engine settings, which a value adapter must return. The node ignores them, because the next adapter in
+/// the chain selects the engine.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,
@@ -230,7 +230,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
     }
 
     fn pack(settings: Vec<u8>, rows: wit::Rows) -> wit::Packed {
-        // 64 extra bytes per row cover the overhead of most adapters, which avoids reallocation.
+        // Reserve 64 extra bytes per value. That covers the overhead of most adapters, and so avoids reallocation.
         let mut values = Vec::with_capacity(rows.values.len() + rows.ends.len() * 64);
         let mut ends = Vec::with_capacity(rows.ends.len());
         let mut scratch = A::Scratch::default();
@@ -263,7 +263,7 @@ impl<A: ValueAdapter> wit::Guest for Exported<A> {
     }
 }
 
-/// Returns the end offset of the last row. It always fits in a `u32`, because a component's memory is far below 4 GiB.
+/// Returns the length of a buffer as a `u32` offset. It always fits, because a plugin's memory is far below 4 GiB.
 fn end_of(values: &[u8]) -> u32 {
     u32::try_from(values.len()).unwrap_or(u32::MAX)
 }
@@ -352,7 +352,7 @@ mod tests {
         }
     }
 
-    /// The name, value and random bytes of a row.
+    /// One test input for an adapter: the name that identifies a value, the value, and random bytes.
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {

@@ -30,7 +30,7 @@ use crate::bindings::settling::my_key_store::resolver::siblings as host;
 use crate::resolver::{Conflict, Sibling, Verdict, encode_verdict, resolve_batch};
 use core::marker::PhantomData;
 
-/// The result of `by-metadata` that makes the host call `by-value`.
+/// The code that a resolver's `by-metadata` export returns if it needs the values. The node then calls `by-value`.
 const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
 
 /// When a node runs a [`ValueResolver`].
@@ -137,7 +137,7 @@ impl<'a> Siblings<'a> {
         self.versions
     }
 
-    /// Returns the key of the conflict, without its keyspace.
+    /// Returns the key whose versions conflict, without its keyspace.
     #[must_use]
     pub fn key(&self) -> Vec<u8> {
         self.source.key()
@@ -193,8 +193,8 @@ pub trait ValueResolver {
     /// lose, a delete removes no conflicting value.
     fn by_value(siblings: &Siblings<'_>) -> Outcome;
 
-    /// Generates a typical value for the law checker, for example with [`crate::Random`]. The same seed must give the
-    /// same value. If the result is `None`, the checker uses short words and arbitrary bytes.
+    /// Generates a typical value for property-based tests, for example with [`crate::Random`]. The same seed must give
+    /// the same value. If the result is `None`, the tests use short words and arbitrary bytes.
     fn sample(seed: u64) -> Option<Vec<u8>> {
         let _ = seed;
         None
@@ -211,7 +211,7 @@ pub fn settle<R: ValueResolver>(key: &[u8], versions: &[Sibling], values: &[&[u8
     R::by_value(&Siblings { versions, source: &InMemory { key, values } })
 }
 
-/// Implements the generated `Guest` traits for a [`ValueResolver`].
+/// Connects a [`ValueResolver`] to the component's exports, through the `Guest` traits that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Exported<R>(PhantomData<R>);

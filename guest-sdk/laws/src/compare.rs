@@ -56,7 +56,7 @@ fn text(answer: &Answer) -> String {
 mod tests {
     use super::*;
 
-    /// A test resolver that keeps the version with the greatest key. The flag is the result of `sees_values`.
+    /// A test resolver that keeps the version that a function ranks highest. `sees_values` returns the boolean field.
     struct Largest<K>(fn(&Version) -> K, bool);
 
     impl<K: Ord> Resolver for Largest<K> {

@@ -1,4 +1,4 @@
-//! Checks the laws of data types on histories of operations.
+//! Checks that a data type (CRDT) obeys laws such as commutativity, on random sequences of operations and messages.
 
 use crate::history::{CLOCK_START, History, Simulation, name};
 use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
@@ -11,7 +11,7 @@ const MERGE_SLACK_BYTES: usize = 1 << 10;
 /// An update may grow a state by four times the size of the operation, plus this many bytes.
 const UPDATE_SLACK_BYTES: usize = 16 << 10;
 
-/// The arguments of one update.
+/// The arguments with which a data type applies one client operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Update<'a> {
     /// The id of the node that runs the update.
@@ -31,9 +31,9 @@ pub struct Update<'a> {
 /// The result of a successful update.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Effect {
-    /// The new state.
+    /// The key's state after the operation.
     pub state: Vec<u8>,
-    /// The smallest state that applies this change when another replica merges it.
+    /// The smallest state that reproduces the operation's effect when another replica merges it.
     pub delta: Option<Vec<u8>>,
     /// The reply for the client.
     pub reply: Option<Vec<u8>>,
@@ -51,7 +51,7 @@ pub trait DataType {
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the operation.
     fn update(&self, life: Life, update: &Update<'_>) -> CallResult<Effect>;
 
-    /// Returns the join of the states.
+    /// Merges CRDT states into their join (least upper bound).
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
@@ -87,7 +87,7 @@ pub trait DataType {
     }
 }
 
-/// Searches for a history in which a data type violates a law.
+/// Searches random test histories for a case in which a data type violates a [`Law`], such as commutativity.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -179,7 +179,7 @@ impl<D: DataType> Checker<'_, D> {
         merged.map_err(|reason| Violation { law: Law::Validity, reason: format!("merge refuses {what}: {reason}") })
     }
 
-    /// Merges two states and checks every law that applies to a single merge.
+    /// Merges two CRDT states, and checks the properties that a single merge must have, such as commutativity.
     fn join(&self, a: &[u8], b: &[u8]) -> Result<Vec<u8>, Violation> {
         let both =
             |both: &[u8], other: &[u8]| format!("a = {}, b = {}: {} and {}", show(a), show(b), show(both), show(other));
@@ -212,7 +212,7 @@ impl<D: DataType> Checker<'_, D> {
         ensure(refusal.is_empty(), Law::Validity, || format!("validate refuses {what} {}: {refusal}", show(state)))
     }
 
-    /// Checks the summary law, if the data type supports summaries. `both` is the join of `a` and `b`.
+    /// Checks that `diff` returns all that a peer's state lacks, if the data type has `diff`. `both` is `merge(a, b)`.
     fn check_summaries(&self, a: &[u8], b: &[u8], both: &[u8]) -> Result<(), Violation> {
         for (ours, theirs) in [(a, b), (both, both)] {
             let Some(diff) = self.data_type.diff(Life::Fresh, ours, theirs) else { return Ok(()) };
@@ -254,7 +254,7 @@ struct Replicas<'a, D> {
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Merges a delta into the delta-only state of every replica.
+    /// Merges a delta into each replica's second state, which is built from deltas alone.
     fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {

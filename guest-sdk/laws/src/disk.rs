@@ -68,7 +68,7 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Syncs all files and the directory, as a node does to make a batch durable.
+    /// Syncs all files and the directory, as a node does to make a write batch durable.
     pub fn sync_all(&self) {
         let state = &mut *self.state();
         state.synced_names.clone_from(&state.names);

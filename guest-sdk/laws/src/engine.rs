@@ -1,4 +1,4 @@
-//! Checks storage engines against a model, on histories of batches, reads, restarts, full disks and power cuts.
+//! Checks storage engines against a model, on random sequences of writes, reads, restarts, full disks and power cuts.
 
 use crate::disk::Disk;
 use crate::law::{Broken, Law, Options, Passed, Violation, ensure, show};
@@ -8,10 +8,10 @@ use std::fmt;
 
 /// The number of tables that a node uses.
 pub const TABLES: u8 = 5;
-/// The maximum number of steps in a history.
+/// The maximum number of steps in a generated test case.
 const STEPS_MAX: u64 = 80;
 
-/// One change in a batch.
+/// One put or delete in an atomic write batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Change {
@@ -36,7 +36,7 @@ type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 /// violation.
 #[allow(clippy::missing_errors_doc, reason = "the trait's comment covers all errors")]
 pub trait Engine {
-    /// Applies a batch.
+    /// Applies a batch of puts and deletes atomically.
     fn write(&mut self, batch: &[Change]) -> Result<(), Failure>;
 
     /// Returns the current value of a key.
@@ -45,7 +45,7 @@ pub trait Engine {
     /// Opens a snapshot of all tables and returns its id.
     fn open_view(&mut self) -> Result<u32, String>;
 
-    /// Returns all entries of a table in a view, in key order.
+    /// Returns all entries of a table in a view (an open snapshot), in key order.
     fn scan(&mut self, view: u32, table: u8) -> Result<Entries, String>;
 
     /// Closes a view and releases its snapshot.
@@ -55,8 +55,8 @@ pub trait Engine {
     fn maintain(&mut self) -> Result<(), String>;
 }
 
-/// Searches for a history in which a storage engine violates a law. `open` must open the store on a disk, or create a
-/// store if the disk is empty.
+/// Searches random test histories for a case in which a storage engine violates a [`Law`], such as crash safety. `open`
+/// must open the store on a disk, or create a store if the disk is empty.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -78,8 +78,8 @@ pub fn check_engine<E: Engine>(
     Ok(passed)
 }
 
-/// Shrinks a failing history by removing ever smaller runs of steps, as long as the same law is violated. Stops at the
-/// deadline.
+/// Shrinks a failing test case by removing ever shorter runs of steps, as long as it still violates the same property.
+/// Stops at the deadline.
 fn shrink<E: Engine>(
     open: &dyn Fn(&Disk) -> Result<E, String>,
     mut steps: Vec<Step>,
@@ -105,7 +105,7 @@ fn shrink<E: Engine>(
     Broken { law: violation.law, seed, cases: 1, reason: violation.reason, history, dropped: before - steps.len() }
 }
 
-/// One event in a history.
+/// One step of a generated test case for a storage engine.
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Change>),
@@ -113,7 +113,7 @@ enum Step {
     WriteFull(Vec<Change>, usize),
     Get(u8, Vec<u8>),
     OpenView,
-    /// Reads the oldest open view and closes it.
+    /// Reads the oldest open snapshot and closes it.
     ReadView,
     Maintain,
     Sync,
@@ -339,7 +339,7 @@ fn describe_all(contents: &Contents) -> String {
     contents.iter().map(entry).collect::<Vec<_>>().join(", ")
 }
 
-/// Reports the first key whose value differs from the model as a violation of `law`.
+/// Reports the first key whose value in the engine differs from the model, as a violation of the property `law`.
 fn compare(found: &Contents, expected: &Contents, law: Law) -> Result<(), Violation> {
     let differs = found.keys().chain(expected.keys()).find(|key| found.get(key) != expected.get(key));
     differs.map_or(Ok(()), |key| {
@@ -364,11 +364,11 @@ mod tests {
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Fault {
         None,
-        /// Views return the current contents instead of a snapshot.
+        /// Injected bug: a snapshot returns the current contents, including later writes.
         NoViews,
-        /// The most recent batch is not written to the file.
+        /// Injected bug: the most recent batch is not written to the file.
         Lazy,
-        /// A batch is written in two steps, so it is not atomic.
+        /// Injected bug: a batch is written in two steps, so it is not atomic.
         Halves,
     }
 

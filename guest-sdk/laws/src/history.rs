@@ -4,7 +4,7 @@
 use crate::random::Random;
 
 pub(crate) const REPLICAS_MAX: u8 = 5;
-/// The initial timestamp of a history: 48 bits of milliseconds, then a 16-bit counter.
+/// The first timestamp in a generated test history: 48 bits of milliseconds, then a 16-bit counter.
 ///
 /// It is as large as real timestamps, which a 64-bit float cannot represent exactly. This exposes plugins that round
 /// them.
@@ -12,7 +12,7 @@ pub const CLOCK_START: u64 = 1_800_000_000_000 << 16;
 /// The names of the replicas in a printed history.
 const NAMES: [char; REPLICAS_MAX as usize] = ['A', 'B', 'C', 'D', 'E'];
 
-/// One event in a history.
+/// One event in a test history: a write, or a message between replicas.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step<W> {
     /// A client writes at a replica.
@@ -42,8 +42,8 @@ pub(crate) fn name(replica: u8) -> char {
 }
 
 impl<W> History<W> {
-    /// Generates one to three phases. Each phase randomly partitions the replicas into two groups, and messages between
-    /// the groups are lost.
+    /// Generates a test history of one to three phases. Each phase randomly splits the replicas into two groups, and
+    /// messages between the groups are lost.
     pub(crate) fn generate(random: &mut Random, mut write: impl FnMut(&mut Random, u8) -> W) -> Self {
         let replicas = to_u8(3 + random.below(u64::from(REPLICAS_MAX) - 2));
         let mut steps = Vec::new();

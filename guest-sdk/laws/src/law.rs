@@ -1,14 +1,14 @@
-//! The list of laws, and the options and results of a check.
+//! The properties (laws) that plugins must satisfy, and the options and results of checking them.
 
 use std::fmt;
 use std::time::Instant;
 
-/// The seed, number of cases and deadline of a check.
+/// The seed, number of test cases and deadline of a property-based check of a plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
     /// The seed of the first case. Case `i` uses `seed + i`, so that any case can be rerun alone.
     pub seed: u64,
-    /// The number of histories to generate.
+    /// The number of random test cases to generate.
     pub cases: u32,
     /// The deadline, at which the check stops generating histories or shrinking a counterexample. If `None`, the
     /// checker never reads the clock, so it also works on targets without a clock.
@@ -22,7 +22,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns true if the deadline has passed.
+    /// Returns true if the deadline of the check has passed.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() >= until)
@@ -38,10 +38,10 @@ pub enum Life {
     Warm,
 }
 
-/// The statistics of a check that found no violation.
+/// The statistics of a property-based check that found no violation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Passed {
-    /// The number of histories that were run.
+    /// The number of random test cases that were run.
     pub cases: u32,
     /// The number of operations that the data type rejected.
     pub refused: u64,
@@ -52,15 +52,15 @@ pub struct Passed {
 /// A property that a plugin must satisfy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Law {
-    /// Every call returns a result that the contract allows, without a trap or a timeout.
+    /// Every call returns a result that the plugin's WIT contract allows, without a trap or a timeout.
     Answer,
     /// Determinism: equal calls return equal results.
     Function,
     /// Statelessness: a result does not depend on earlier calls to the plugin instance.
     Memory,
-    /// The result for a conflict does not depend on the other conflicts in its batch.
+    /// A resolver's result for a conflict does not depend on the other conflicts in the same call.
     Batch,
-    /// `by-metadata` and `by-value` give the same result for the same versions.
+    /// A resolver decides a conflict the same way from its metadata (`by-metadata`) as from its values (`by-value`).
     Agreement,
     /// Commutativity: `merge(a, b) = merge(b, a)`.
     Order,
@@ -72,7 +72,7 @@ pub enum Law {
     Inflation,
     /// The delta of an update contains the whole change: `merge(old, delta) = new`.
     Delta,
-    /// The size of a result exceeds the size of its inputs by a bounded amount at most.
+    /// A plugin's result is larger than its inputs by at most a bounded amount.
     Growth,
     /// `validate` accepts every state that the data type produces, and `merge` accepts every state that `validate`
     /// accepts.
@@ -85,9 +85,9 @@ pub enum Law {
     Map,
     /// A view of a storage engine is a snapshot that later writes do not change.
     View,
-    /// After a crash, a storage engine contains a prefix of the batches that includes all synced batches.
+    /// After a crash, a storage engine contains a prefix of the written batches, which includes all synced batches.
     Crash,
-    /// A value adapter unpacks each value to the bytes that it packed.
+    /// A value adapter decodes each value that it has encoded to the original bytes.
     Value,
     /// A value adapter with a secret authenticates its values, so it detects a value that was modified or moved to
     /// another key.
@@ -97,7 +97,7 @@ pub enum Law {
 }
 
 impl Law {
-    /// Returns the law's one-word name, for machine-readable output.
+    /// Returns the one-word name of this property, for machine-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -124,7 +124,7 @@ impl Law {
         }
     }
 
-    /// Returns a one-line statement of the law.
+    /// Returns a one-line statement of this property.
     #[must_use]
     pub const fn says(self) -> &'static str {
         match self {
@@ -151,7 +151,7 @@ impl Law {
         }
     }
 
-    /// Returns advice on how to fix a typical violation of the law.
+    /// Returns advice on how to fix a plugin that violates this property.
     #[must_use]
     pub const fn advice(self) -> &'static str {
         match self {
@@ -203,8 +203,8 @@ impl Broken {
         check(options).map_err(|mut broken| {
             let alone = check(&Options { seed: broken.seed, cases: 1, until: options.until });
             if alone.is_ok_and(|passed| passed.cases == 1) {
-                // The failing case passes in isolation, so it depends on plugin state left by earlier cases. Include
-                // them.
+                // The failing case passes in isolation, so it depends on plugin state that earlier cases left. The
+                // counterexample must include those cases.
                 let before = broken.seed.wrapping_sub(options.seed);
                 broken.cases = u32::try_from(before).unwrap_or(u32::MAX).saturating_add(1);
                 broken.seed = options.seed;
@@ -214,16 +214,16 @@ impl Broken {
     }
 }
 
-/// A counterexample: a history in which a plugin violates a law.
+/// A counterexample: a sequence of events in which a plugin violates a required property.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Broken {
-    /// The violated law.
+    /// The property that the plugin violates.
     pub law: Law,
     /// The value of [`Options::seed`] that reproduces the counterexample, together with `cases`.
     pub seed: u64,
     /// The number of cases needed to reproduce the counterexample. It is 1 unless the plugin keeps state between cases.
     pub cases: u32,
-    /// A human-readable description of the mismatch.
+    /// A human-readable description of how the plugin's result differs from the expected result.
     pub reason: String,
     /// The smallest failing history found, with one step per line.
     pub history: String,
@@ -246,14 +246,14 @@ impl fmt::Display for Broken {
 
 impl std::error::Error for Broken {}
 
-/// A violation of a law in one history, before shrinking.
+/// A violation of a required property in one test case, before the case is shrunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Violation {
     pub(crate) law: Law,
     pub(crate) reason: String,
 }
 
-/// Returns a violation of `law` unless `holds` is true.
+/// Reports a violation of the property `law`, unless `holds` is true.
 pub(crate) fn ensure(holds: bool, law: Law, reason: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation { law, reason: reason() }) }
 }

@@ -28,7 +28,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// Returns a hash of the value and its size. Equal values have equal digests, but nodes use a different hash
+    /// Returns a hash of the value and its size, so equal values have equal digests. Real nodes use a different hash
     /// function.
     #[must_use]
     pub fn digest(&self) -> u64 {
@@ -53,7 +53,7 @@ pub enum Answer {
     KeepAll,
     /// Replace all versions with this value.
     Merged(Vec<u8>),
-    /// The metadata is not sufficient, so call `by_value`. Only `by_metadata` may return this.
+    /// The resolver needs the values to decide, so the node must call `by_value`. Only `by_metadata` may return this.
     AskByValue,
 }
 
@@ -95,8 +95,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record. A version is dropped if either record has seen all its dots but no longer
-    /// stores it.
+    /// Merges another replica's record. A version is dropped if either record has superseded it: that record has seen
+    /// all dots of the version, but does not store the version.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);

@@ -1,4 +1,4 @@
-//! Checks the laws of resolvers on histories of concurrent writes.
+//! Checks that a resolver obeys laws such as commutativity, on random sequences of concurrent writes.
 
 use crate::history::{CLOCK_START, History, Simulation, name};
 use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// The number of other histories whose conflicts precede the tested conflict in a batch.
+/// The number of unrelated conflicts to generate and put before the tested conflict in one batched resolver call.
 const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
@@ -18,8 +18,8 @@ const SIZE_MAX: u32 = 4 << 20;
 /// A resolver under test. An `Err` from any method is a plugin failure, such as a trap, a timeout or a malformed
 /// result.
 pub trait Resolver {
-    /// Resolves a batch by metadata and returns one answer per conflict. The versions of each conflict are sorted by
-    /// dot.
+    /// Resolves a batch of conflicts from their metadata, and returns one answer per conflict. The versions of each
+    /// conflict are sorted by dot.
     ///
     /// # Errors
     /// A description of the plugin failure.
@@ -31,12 +31,11 @@ pub trait Resolver {
     /// A description of the plugin failure.
     fn by_value(&self, life: Life, conflict: &[Version]) -> Option<Result<Answer, String>>;
 
-    /// Returns true if the resolver reads values. Otherwise the checker may report sizes without generating that many
-    /// bytes.
+    /// Returns true if the resolver reads values. If not, the checker may simulate a large value by its size alone.
     fn sees_values(&self) -> bool;
 
-    /// Returns true if conflicts are resolved on read. Replicas then store all siblings, so the checker skips the
-    /// convergence laws.
+    /// Returns true if conflicts are resolved on read. Replicas then store all siblings, so the checker does not test
+    /// that resolved values converge.
     fn settles_at_read(&self) -> bool;
 
     /// Generates a typical value, or `None` to let the checker generate the value.
@@ -46,7 +45,7 @@ pub trait Resolver {
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String>;
 }
 
-/// Searches for a history in which a resolver violates a law.
+/// Searches random test histories for a case in which a resolver violates a [`Law`], such as commutativity.
 ///
 /// # Errors
 /// The smallest counterexample found.
@@ -60,7 +59,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The other conflicts in the batch come from the following seeds, so this seed alone reproduces the case.
+        // The unrelated conflicts that fill the batch are derived from this case's seed, so one seed reproduces the
+        // case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -83,8 +83,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Self { resolver, writes: Cell::new(0) }
     }
 
-    /// Generates the history for a seed. Unless `sees_values` is set, large versions get only a large `size`, without
-    /// the bytes.
+    /// Generates the writes and messages of the test case with this seed. Unless `sees_values` is set, a large value is
+    /// simulated by its `size` alone.
     pub(crate) fn generate(&self, seed: u64, sees_values: bool) -> History<Version> {
         let mut random = Random::new(seed);
         let mut counters = BTreeMap::new();
@@ -147,7 +147,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         ensure(whole.show() == shown[0], Law::Grouping, reason)
     }
 
-    /// Checks the laws for a single conflict: determinism, statelessness, and agreement of `by-metadata` with
+    /// Checks that the resolver is deterministic and stateless on one conflict, and that `by-metadata` agrees with
     /// `by-value`.
     fn check_single(&self, conflict: &[Version]) -> Result<Answer, Violation> {
         let fresh = self.resolve(Life::Fresh, conflict)?;
@@ -236,7 +236,7 @@ fn failed(reason: String) -> Violation {
     Violation { law: Law::Answer, reason }
 }
 
-/// Checks that the indexes in an answer are valid, and that a merged value is within the size limit.
+/// Checks that a resolver's answer keeps only versions that exist, and that a merged value is within the size limit.
 fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Violation> {
     let there = |row: &usize| *row < conflict.len();
     let sound = match answer {

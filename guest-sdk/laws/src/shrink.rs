@@ -1,4 +1,4 @@
-//! Shrinks a history that violates a law to a small counterexample.
+//! Shrinks a failing test history to a small counterexample.
 
 use crate::history::{Delivery, History, Step};
 use crate::law::{Broken, Options, Violation};
@@ -6,8 +6,8 @@ use crate::law::{Broken, Options, Violation};
 /// The maximum number of candidate histories to run while shrinking.
 const TRIES_MAX: usize = 4_000;
 
-/// Removes steps and simplifies writes, as long as the same law is violated. Stops at the deadline or after `TRIES_MAX`
-/// candidates.
+/// Shrinks a failing test history: removes steps and simplifies writes, as long as it still violates the same property.
+/// Stops at the deadline or after `TRIES_MAX` candidates.
 pub(crate) fn shrink<W: Clone + PartialEq>(
     found: (History<W>, Violation),
     seed: u64,
@@ -36,7 +36,8 @@ pub(crate) fn shrink<W: Clone + PartialEq>(
     Broken { law, seed, cases: 1, reason, history: history.show(show), dropped: steps - history.steps.len() }
 }
 
-/// Returns the histories that result from one simplification, with the largest reductions first.
+/// Returns the candidates for shrinking a test history, each with one simplification. The largest reductions come
+/// first.
 fn candidates<W: Clone + PartialEq>(history: &History<W>, simpler: impl Fn(&W) -> Vec<W>) -> Vec<History<W>> {
     let mut smaller = Vec::new();
     let mut with = |steps: Vec<Step<W>>| smaller.push(History { replicas: history.replicas, steps });
@@ -94,7 +95,8 @@ mod tests {
     use std::cell::Cell;
     use std::time::Instant;
 
-    /// Shrinks a history for which every candidate fails. Returns the number of removed steps and of candidates run.
+    /// Runs the shrinker with a test that always fails. Returns how many steps it removed, and how many candidates it
+    /// ran.
     fn shrunk(options: &Options) -> (usize, usize) {
         let tried = Cell::new(0);
         let violation = || Violation { law: Law::Order, reason: String::new() };

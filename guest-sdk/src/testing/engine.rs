@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 /// The memory limit passed to the engine under test.
 const MEMORY_BYTES: u64 = 256 << 20;
-/// The page size of scans. It is small so that scans span several pages.
+/// The size limit of one scan call's result. It is small so that a test's scan needs several calls.
 const PAGE_BYTES: u32 = 200;
 /// The byte budget of a `maintain` call. It is small so that maintenance takes several calls.
 const SLICE_BYTES: u32 = 400;
@@ -19,7 +19,7 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 #[derive(Debug)]
 pub struct Opened<E: StorageEngine>(Running<E>);
 
-/// Searches for a history in which a storage engine violates a law.
+/// Searches random test histories for a case in which a storage engine violates a law, such as crash safety.
 ///
 /// `settings` are the engine's options. Choose small sizes, so that a few kilobytes of data trigger work such as
 /// compaction.
@@ -57,7 +57,7 @@ impl<E: StorageEngine> Opened<E> {
         Running::open(config, Rc::new(disk.clone())).map(Self)
     }
 
-    /// Applies a batch.
+    /// Applies a batch of puts and deletes atomically.
     ///
     /// # Errors
     /// Any error of [`StorageEngine::write`].
@@ -65,7 +65,7 @@ impl<E: StorageEngine> Opened<E> {
         self.0.write(batch.iter().copied().collect::<Batch>().0)
     }
 
-    /// Returns the value of a key in `view`, or the current value if `view` is `None`.
+    /// Returns the value of a key in the snapshot `view`, or the current value if `view` is `None`.
     ///
     /// # Errors
     /// Any error of [`StorageEngine::get`].
@@ -78,7 +78,7 @@ impl<E: StorageEngine> Opened<E> {
         self.0.open_view()
     }
 
-    /// Returns all entries of a range, which it reads page by page.
+    /// Returns all entries of a key range. It calls the engine repeatedly, for one page of entries at a time.
     ///
     /// # Errors
     /// Any error of [`StorageEngine::scan`].

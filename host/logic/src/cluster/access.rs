@@ -15,18 +15,19 @@ use serde::{Deserialize, Serialize};
 
 /// The built-in user that the cluster key authenticates. This user has all rights.
 pub const ROOT: &str = "root";
-/// The built-in role with all rights, and the first user of a cluster that starts with users.
+/// The name of the built-in role with all rights. It is also the name of the first user, if a cluster starts with
+/// users.
 pub const ADMIN: &str = "admin";
 
 /// Whether nodes enforce rights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Mode {
-    /// Nodes serve every client.
+    /// Access control is off: nodes serve every client.
     #[default]
     Off,
-    /// Nodes serve every client, and record the requests that `On` would refuse.
+    /// Nodes serve every client, but record the requests that enforced access control would refuse.
     Trial,
-    /// Nodes refuse requests without a grant.
+    /// Nodes refuse a request unless its user has the required right.
     On,
 }
 
@@ -34,11 +35,10 @@ pub enum Mode {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Access {
     pub mode: Mode,
-    /// Number of access changes so far. These changes do not advance the epoch.
+    /// Number of changes to users, roles and tokens so far. These changes do not advance the epoch.
     pub revision: u64,
-    /// Users by name.
     pub users: BTreeMap<String, User>,
-    /// The grants of each role, without [`ADMIN`].
+    /// The grants of each role, except the built-in role [`ADMIN`].
     pub roles: BTreeMap<String, BTreeSet<Grant>>,
     /// API tokens by their random id.
     pub tokens: BTreeMap<u64, ApiToken>,
@@ -46,10 +46,10 @@ pub struct Access {
     pub revoked: BTreeSet<u128>,
 }
 
-/// A person or a program.
+/// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// The revision that last ended all logins. A later user of the same name has a higher one.
+    /// The [`Access::revision`] that last invalidated this user's logins. Recreating the user raises it too.
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -61,38 +61,38 @@ pub struct User {
     pub limits: RateLimits,
 }
 
-/// Rates per user and node. Zero means no limit.
+/// The rate limits of one user, which each node enforces separately. Zero means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RateLimits {
-    /// Each item of a batch is one operation.
+    /// The rate limit on operations. Each item of a batch counts as one operation.
     pub operations_per_second: u64,
-    /// Keys and values, written and read.
+    /// The rate limit on the bytes of keys and values that the user writes and reads.
     pub bytes_per_second: u64,
 }
 
 /// A long-lived credential of a user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApiToken {
-    /// The token never has more rights than this user.
+    /// The user that the token belongs to. The token never has more rights than its user.
     pub user: String,
     /// BLAKE3 hash of the token's secret.
     pub hash: [u8; 32],
-    /// If present, the token has only the rights that these roles grant as well.
+    /// If present, restricts the token to the rights that both these roles and its user have.
     pub roles: Option<BTreeSet<String>>,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
 }
 
-/// What a client has proven.
+/// The identity that a client has proven by authenticating.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Credential {
     /// The client has the cluster key.
     Root,
     /// The client has the private key of a user's certificate.
     Certificate {
-        /// The name in the certificate.
+        /// The user name in the certificate.
         user: String,
-        /// The id of the public key.
+        /// The id of the certificate's public key, by which the certificate can be revoked.
         key: u128,
     },
     /// The client has logged in with a user's password.
@@ -109,7 +109,7 @@ pub enum Credential {
 #[derive(Clone, Copy, Debug)]
 pub struct Rights<'a> {
     access: &'a Access,
-    /// `None` for [`ROOT`].
+    /// The authenticated user; `None` for the built-in user [`ROOT`].
     user: Option<&'a User>,
     token_roles: Option<&'a BTreeSet<String>>,
 }
@@ -137,7 +137,7 @@ impl Access {
 }
 
 impl Rights<'_> {
-    /// Whether the credential has a right. Rights on the cluster ignore `keyspace`.
+    /// Whether the credential has `right` on `keyspace`. For a cluster-wide right, `keyspace` is ignored.
     #[must_use]
     pub fn allows(&self, right: Right, keyspace: &str) -> bool {
         let grants = |role: &String| role == ADMIN || self.access.grants(role).any(|g| g.covers(right, keyspace));
@@ -151,12 +151,12 @@ impl Rights<'_> {
         self.user.map(|user| user.limits).unwrap_or_default()
     }
 
-    /// The grants in effect: for a token, the intersection of its roles with those of its user.
+    /// The credential's effective grants. An API token gets only what both its own roles and its user's roles allow.
     #[must_use]
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // A pattern includes another pattern exactly if it matches its text.
+        // Patterns can be checked like keyspace names: `shop-*` covers `shop-eu-*` because it matches that text.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

@@ -12,23 +12,23 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The boot ids that a data directory has stored, which reveal an old copy of the directory.
+/// The boot ids (one per node start) stored in a data directory. They reveal if the directory is an outdated copy.
 ///
-/// The epoch log admits a process only if its directory has the boot id that was admitted last, and is as recent as
-/// that process reported. An old copy would bring back values that were overwritten or deleted since.
+/// A node is admitted only if its directory has the boot id that the epoch log admitted last. The directory must also
+/// be as recent as the node's last report. An outdated copy would bring back overwritten or deleted values.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
-    /// The latest boot id whose admission the directory has recorded.
+    /// The latest boot id (the id of a node start) that the data directory has recorded as admitted to the cluster.
     pub admitted: Option<u128>,
-    /// The epoch that the directory had stored when the first process in `since` started.
+    /// The epoch that the data directory had stored at the first node start listed in `since`.
     pub epoch: Epoch,
-    /// All boot ids after `admitted`, including that of the process that asks for admission. Empty: skip the check.
+    /// The boot ids of all node starts after `admitted`, including the current one. If empty, the node is trusted.
     pub since: Vec<u128>,
 }
 
 impl BootIds {
-    /// Whether the directory is up to date, given the last admitted `boot_id` and the last epoch that it reported as
-    /// `drained`. A node reports an epoch as drained only after it has stored the epoch two later.
+    /// Whether the data directory is current, and not a restored copy. `boot_id` is the node's last admitted start. The
+    /// node reported the epoch `drained` to tombstone GC, so a current directory has stored epoch `drained + 2`.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds
@@ -129,7 +129,7 @@ impl State {
         Ok(Applied::Opened(granted))
     }
 
-    /// The other members that have one of these addresses, each with the first address in common.
+    /// The members other than `node` that use any of `addresses`, each with the first address in common.
     #[must_use]
     pub fn sharing<'a>(&self, node: NodeId, addresses: &'a Addresses) -> Vec<(NodeId, &'a str)> {
         let others = self.members.iter().filter(|(other, _)| **other != node);

@@ -1,4 +1,4 @@
-//! Membership changes: operators' requests, the one change that is in progress, and its end.
+//! Membership changes, from an operator's request until the new ring is in force.
 //!
 //! A [`ChangeRequest`] updates the member list at once. The member list is the desired state, and the ring is the
 //! actual state. If they differ and no change is running, the leader computes the next ring and begins a change.
@@ -20,7 +20,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of former members. The state keeps all of them, because a node id is never reused.
+/// Maximum number of former members. The cluster state keeps all of them, because a node id is never reused.
 pub const REMOVED_MAX: usize = 65_536;
 
 /// A membership change that an operator requests.
@@ -31,16 +31,16 @@ pub enum ChangeRequest {
     /// Lets a member transfer its data to other nodes, and leave.
     Leave {
         node: NodeId,
-        /// The member is lost: the cluster does not wait for its data. The operator has made sure of it.
+        /// Whether the operator has confirmed that the member is dead, so that the cluster does not wait for its data.
         dead: bool,
     },
-    /// Gives the share of a dead member to a joining one.
+    /// Gives a dead member's share of the data to a joining member.
     Replace {
         /// The dead member.
         gone: NodeId,
         /// The joining member.
         by: NodeId,
-        /// The operator has made sure that `gone` is dead.
+        /// Whether the operator has confirmed that the replaced member is dead.
         dead: bool,
     },
     /// Changes a member's share of the data.
@@ -52,7 +52,7 @@ pub enum ChangeRequest {
     /// Changes a member's failure domain.
     Zone {
         node: NodeId,
-        /// Empty: the member is its own zone.
+        /// The member's new zone. If empty, the member forms a zone of its own.
         zone: String,
     },
 }
@@ -60,20 +60,20 @@ pub enum ChangeRequest {
 /// A running change of the ring, or of the replication settings of keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// Sequence number of the change, from 1.
+    /// Sequence number of this ring or replication change, starting at 1.
     pub id: u64,
     /// The epoch in which the change began.
     pub began: Epoch,
     /// The ring after the change.
     pub next: Ring,
-    /// The next N, R and W of the keyspaces that this change alters. If there are any, the ring stays the same.
+    /// The new N, R and W of the keyspaces that this change alters. A change that alters any keyspace keeps the ring.
     pub copies: BTreeMap<KeyspaceId, Copies>,
-    /// The owners that still have to fetch each partition. A partition without an entry is cut over.
+    /// The owners that must still fetch each partition. Reads of an unlisted partition already go to its new owners.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// Number of partitions that had to be fetched when the change began.
+    /// Number of partitions that new owners had to fetch when the ring or replication change began.
     pub moving: u32,
-    /// The epoch in which cutovers ended. An owner in this epoch refuses reads that were routed before the last
-    /// cutover.
+    /// The epoch from which no more partitions switch to their new owners. An owner that has reached this epoch refuses
+    /// reads that were routed before the last switch.
     pub closing: Option<Epoch>,
     /// Members that have applied the `closing` epoch, or were declared dead before the change began.
     pub seen: BTreeSet<NodeId>,
@@ -82,29 +82,29 @@ pub struct Change {
 /// A former member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removed {
-    /// Id of the node's data directory, which is never admitted again.
+    /// Id of the removed node's data directory, which can never rejoin the cluster.
     pub directory: u128,
     /// The epoch in which the node was removed.
     pub epoch: Epoch,
 }
 
-/// The owners and quorums of a partition in one keyspace. During a change there may be old and next owners.
+/// The owners and quorums of a partition in one keyspace. While the partition moves, it has old and new owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Owners<'a> {
     /// The owners that serve reads.
     pub read: &'a [NodeId],
-    /// The owners in the ring in force. A write needs a quorum among them.
+    /// The owners in the current ring. A write needs a quorum among them.
     pub old: &'a [NodeId],
-    /// The owners after the running change, if it affects the partition. A write needs a quorum among them too.
+    /// The partition's owners after the running ring or replication change, if any. A write needs their quorum too.
     pub next: Option<&'a [NodeId]>,
-    /// The read quorum among `read`.
+    /// The number of owners that must answer a read (R).
     pub r: u8,
-    /// The write quorums among `old` and among `next`.
+    /// The write quorums (W) among the old owners and among the new owners, in that order.
     pub w: [u8; 2],
 }
 
 impl Owners<'_> {
-    /// The old owners, followed by the next owners that are not among them.
+    /// All owners of the partition without duplicates: first the old owners, then the new owners.
     #[must_use]
     pub fn all(&self) -> Vec<NodeId> {
         let mut all = self.old.to_vec();
@@ -114,7 +114,7 @@ impl Owners<'_> {
 }
 
 impl Change {
-    /// Whether the partition is cut over, so that reads go to its next owners.
+    /// Whether all new owners have fetched the partition, so that reads go to them (the cutover).
     #[must_use]
     pub fn is_cut(&self, partition: PartitionId) -> bool {
         !self.waits.contains_key(&partition)
@@ -158,11 +158,11 @@ impl State {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
-    /// Width of the next ring: the current width or the largest requested N, but at most the number of members that are
-    /// up.
+    /// Number of owners per partition (the width) in the next ring. It is the current width, or a larger requested N,
+    /// but at most the number of members that are up.
     ///
-    /// The ring does not widen as the cluster grows. That would move data of keyspaces that use only the first
-    /// positions.
+    /// The ring does not widen merely because the cluster grows, since that would move data of keyspaces with a small
+    /// N.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
@@ -175,7 +175,7 @@ impl State {
         ring.width().min(next).min(self.next_width())
     }
 
-    /// Whether there are requests that neither the current ring nor the running change takes into account.
+    /// Whether a request for a new ring is waiting, because the latest ring was computed before the request.
     #[must_use]
     pub fn has_pending_requests(&self) -> bool {
         self.requested_changes != self.planned_changes
@@ -188,8 +188,8 @@ impl State {
             .map_err(|error| Refusal::Invalid(error.to_string()))
     }
 
-    /// The entry that begins the next change of the ring, if one is due. The leader proposes it. Slow for large
-    /// clusters.
+    /// The epoch log entry that starts the move to a new ring, if one is due. The leader proposes the entry. Slow for
+    /// large clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<super::Entry> {
         if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {
@@ -198,7 +198,8 @@ impl State {
         Some(super::Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
     }
 
-    /// The entry that the leader must propose next to form the cluster or begin a change. Slow for large clusters.
+    /// The log entry that the leader must propose next, to form the cluster or to change the ring or replication
+    /// settings. Slow for large clusters.
     #[must_use]
     pub fn due(&self) -> Option<super::Entry> {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())
@@ -235,7 +236,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses an entry whose plan was made in another epoch.
+    /// Refuses an operator's request if the epoch has changed since the dry run that the operator saw.
     pub(super) fn check_seen(&self, seen: Option<Epoch>) -> Result<(), Refusal> {
         match seen.filter(|seen| *seen != self.epoch) {
             Some(seen) => Err(Refusal::Stale { seen, now: self.epoch }),
@@ -430,7 +431,7 @@ impl State {
         self.removed.insert(node, Removed { directory: member.directory, epoch: self.epoch });
     }
 
-    /// Removes the dead members that own no partition in either ring.
+    /// Removes the dead members that own no partition in the current or the next ring.
     ///
     /// A leaving member is removed only on its own report, because it may still keep hints for unreachable owners.
     fn remove_dead_members(&mut self) {
@@ -438,15 +439,15 @@ impl State {
         gone.into_iter().for_each(|node| self.remove(node));
     }
 
-    /// Advances the running change from moving to closing, and from closing to its end, if the conditions are met.
+    /// Advances the running ring or replication change to its next step (moving, closing, ended), if it is ready.
     pub(super) fn check_progress(&mut self) {
         let Some(change) = &mut self.change else { return };
         if change.closing.is_none() {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // This change keeps the ring, so a leaving owner must still fetch its partitions. Only dead owners are
-                // excused.
+                // A change of N, R or W keeps the ring, so even a leaving owner must fetch its partitions. The change
+                // stops waiting only for dead owners.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -454,13 +455,13 @@ impl State {
                 });
                 change.waits.retain(|_, gainers| !gainers.is_empty());
             }
-            // A new owner that is no longer up will never fetch. Partitions that are not cut over then keep their old
-            // owners.
+            // A new owner that is leaving or dead will never fetch its partitions. The ring change then ends early, and
+            // the partitions that have not been fetched keep their old owners.
             let hopeless = change.copies.is_empty() && change.waits.values().flatten().any(|node| !up(node));
             if !change.waits.is_empty() && !hopeless {
                 return;
             }
-            // A step of two epochs makes owners refuse reads that were routed before the last cutover.
+            // Advancing by two epochs makes owners refuse reads that were routed before the last switch to new owners.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
@@ -472,8 +473,8 @@ impl State {
         }
     }
 
-    /// Whether too few old owners are left to serve a read that was routed before a cutover
-    /// (`docs/design/membership.md`).
+    /// Whether the running change can end safely: the old owners that have not applied its last cutover are too few for
+    /// a read quorum (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -484,8 +485,8 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // A member that was declared dead during the change may still serve nodes that are equally out of date,
-                // so it counts as silent. If only dead members are silent, the operator's declaration is trusted.
+                // A member that was declared dead during the change may still serve outdated coordinators, so it counts
+                // as an owner that has not reported. If all such owners are dead, trust the operator.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

@@ -1,9 +1,9 @@
 //! Changes the replication factor (N) or the quorums (R, W) of a keyspace that has data.
 //!
-//! A request waits in [`State::wanted`] until no change of the ring is due or running. One change then takes all
-//! requests whose N fits the ring's width. It has the usual steps (`docs/design/membership.md`), but the ring stays the
-//! same: the keyspace only uses more or fewer positions of it. An N above the width first needs a wider ring, which is
-//! an ordinary change.
+//! A request waits in [`State::wanted`] until no ring change is due or running. The waiting requests then run together,
+//! in the steps of a membership change (`docs/design/membership.md`). The ring stays the same: a keyspace only uses
+//! more or fewer of each partition's listed owners. If N exceeds the length of these lists, a ring change extends them
+//! first.
 
 use super::change::{Change, Owners, same};
 use super::{Copies, Keyspace, Refusal, State};
@@ -63,7 +63,7 @@ impl State {
         all.filter(|(keyspace, wanted)| keyspace.copies() != *wanted)
     }
 
-    /// Whether a change of the ring or of replication settings is ready to begin. [`Self::due`] returns its entry.
+    /// Whether a change of the ring or of replication settings is ready to begin. [`Self::due`] returns its log entry.
     #[must_use]
     pub fn has_due(&self) -> bool {
         self.change.is_none() && self.has_pending_requests() || !self.due_copies().is_empty()
@@ -75,8 +75,7 @@ impl State {
         self.copies(id).map_or_else(Owners::default, |copies| self.owners_for(partition, copies))
     }
 
-    /// The owners and quorums of a partition, for a keyspace with the settings `now` before the change and `then` after
-    /// it.
+    /// The owners and quorums of a partition, for a keyspace whose N, R and W are changing from `now` to `then`.
     #[must_use]
     pub fn owners_for(&self, partition: PartitionId, (now, then): (Copies, Copies)) -> Owners<'_> {
         let old = self.owners(partition, now.n);
@@ -94,8 +93,8 @@ impl State {
     ///
     /// New owners always fetch. If N, R or W changes, the owners that stay also fetch in two cases:
     ///
-    /// - A next read quorum need not overlap an old write quorum, so a read could miss an acknowledged write.
-    /// - Fewer than the next W owners might have an acknowledged write. The following change relies on W copies.
+    /// - A new read quorum might not overlap an old write quorum, so a read could miss an acknowledged write.
+    /// - An acknowledged write might be on fewer owners than the new W. Later changes rely on W copies.
     pub(super) fn gainers<'a>(
         (now, then): (Copies, Copies),
         (old, next): (&'a [NodeId], &'a [NodeId]),
@@ -105,7 +104,7 @@ impl State {
         next.iter().copied().filter(move |node| all || !old.contains(node))
     }
 
-    /// Whether `node` must fetch a partition for the keyspace before the partition is cut over.
+    /// Whether `node` must fetch a partition of this keyspace before reads switch to the partition's new owners.
     #[must_use]
     pub fn gains(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
         let (Some(change), Some(copies)) = (&self.change, self.copies(id)) else { return false };
@@ -113,14 +112,14 @@ impl State {
         Self::gainers(copies, owners).any(|gainer| gainer == node)
     }
 
-    /// Whether a keyspace can switch to `wanted` immediately, without a change.
+    /// Whether a keyspace can switch to the N, R and W in `wanted` immediately, without a coordinated transition.
     #[must_use]
     pub fn applies_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
     }
 
-    /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues them for a
-    /// change.
+    /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues a
+    /// coordinated transition.
     pub(super) fn request_copies(&mut self, id: KeyspaceId, wanted: Copies) {
         self.wanted.remove(&id);
         self.cancel_larger_quorums(id, wanted);
@@ -133,9 +132,10 @@ impl State {
         }
     }
 
-    /// Cancels a running change to larger quorums if `wanted` does not exceed the quorums in force.
+    /// Cancels a running increase of a keyspace's R or W, if `wanted` does not exceed the quorums from before the
+    /// increase.
     ///
-    /// This need not wait for members that are down, because no request has used smaller quorums in the meantime.
+    /// Cancelling need not wait for members that are down, because every request has met at least the original quorums.
     fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -143,7 +143,7 @@ impl State {
         }
     }
 
-    /// Removes a keyspace from the running change, with the fetches that only this keyspace needed.
+    /// Cancels a keyspace's running change of N, R or W, and the partition transfers that only this keyspace needed.
     pub(super) fn cancel_copies(&mut self, id: KeyspaceId) {
         if let Some(change) = &mut self.change {
             change.copies.remove(&id);
@@ -169,7 +169,8 @@ impl State {
         Ok(())
     }
 
-    /// The requested settings whose N fits the ring's width. Empty while another change is running or due.
+    /// The requested N, R and W that can be applied with the current ring. Empty while another change is running or
+    /// due.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
@@ -177,7 +178,7 @@ impl State {
         self.wanted.iter().filter(|(_, wanted)| wanted.n <= ring.width()).map(|(id, wanted)| (*id, *wanted)).collect()
     }
 
-    /// The entry that begins a change of replication settings, if one is due. The leader proposes it.
+    /// The log entry that begins a change of replication settings, if one is due. The leader proposes the entry.
     pub(super) fn begin_copies_entry(&self) -> Option<super::Entry> {
         (!self.due_copies().is_empty()).then_some(super::Entry::BeginCopies { changes: self.changes })
     }
@@ -199,14 +200,15 @@ impl State {
         Ok(())
     }
 
-    /// Begins a change. Until it ends, both the old and the next owners are in force.
+    /// Begins a change of the ring or of replication settings. Until it ends, writes go to both the old and the new
+    /// owners.
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
         let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
-        // A step of two epochs makes owners refuse requests that were routed by the old ring alone.
+        // Advancing by two epochs makes owners refuse requests that were routed by the old ring alone.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Dead members need not report. Every node that applies this entry has applied their death, and ignores them.
+        // The change need not wait for members that are already dead: every node that applies this entry ignores them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);
@@ -235,14 +237,14 @@ impl State {
         gains
     }
 
-    /// Gives keyspaces their new N, R and W at the end of a change.
+    /// Gives keyspaces their new N, R and W when the transition to these settings ends.
     pub(super) fn finish_copies(&mut self, made: &BTreeMap<KeyspaceId, Copies>) {
         for (id, copies) in made {
             if let Some(keyspace) = self.keyspaces.get_mut(id) {
                 keyspace.set_copies(*copies);
             }
         }
-        // Requests that arrived during the change may now apply at once.
+        // Requests for other N, R or W that were queued during the transition may now apply at once.
         for (id, wanted) in core::mem::take(&mut self.wanted) {
             self.request_copies(id, wanted);
         }

@@ -1,10 +1,10 @@
 //! The replicated state of tombstone GC: reports of the members, and the GC watermarks that follow from them
 //! (`docs/design/tombstones.md`).
 //!
-//! - An epoch is *closed* when every member has reported that it is *drained* of it. Owners then refuse late copies of
-//!   its writes.
-//! - A partition's *watermark* advances to a closed epoch when all its owners have *confirmed* it. Each owner then has
-//!   every record that the others had when the epoch was closed.
+//! - A member has *drained* an epoch when it coordinates no write and keeps no hint from that epoch.
+//! - An epoch is *closed* when every member has drained it. Owners then refuse late copies of its writes.
+//! - A partition's *watermark* advances to a closed epoch when all its owners have *confirmed* that epoch. Each owner
+//!   then has every record that the other owners had when the epoch was closed.
 //! - The old and new owners of a moved partition are its *leftovers*, until they report that they have deleted all data
 //!   that they don't own.
 
@@ -17,11 +17,12 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of `Drained` reports kept per member. Closing an epoch may need an older report of a member that is ahead.
+/// Number of tombstone GC reports kept per member. A member that is ahead of the others needs its earlier reports to
+/// supply the clock of an earlier epoch.
 const DRAINED_KEPT: usize = 4;
-/// Number of recent closed epochs whose clock is kept even if unused, because an owner may still confirm one of them.
+/// Number of recent epochs for which tombstone GC keeps the clock bound, because an owner may still report on them.
 const CLOSINGS_KEPT: usize = 16;
-/// Maximum number of partitions that one entry can confirm.
+/// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
 
 /// A bound for tombstone GC: an epoch, and a clock below all timestamps of later epochs.
@@ -44,14 +45,14 @@ impl Watermark {
 /// The progress of tombstone GC in the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GcState {
-    /// The latest `Drained` reports of each member, oldest first.
+    /// Each member's latest reports, oldest first, that it has no write or hint pending up to some epoch.
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// The clock of each closed epoch that a watermark or a confirmation refers to, or still may.
+    /// The clock bound of each epoch that a GC watermark refers to, or may still advance to.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
-    /// The closed epoch that each owner has confirmed, if it is later than the partition's watermark.
+    /// The epoch up to which each owner has reported a partition as in sync, if that is beyond the GC watermark.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
     /// The nodes that may store data of a partition without owning it.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
@@ -60,18 +61,20 @@ pub struct GcState {
 /// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Members that have not reported an epoch after the closed one as drained.
+    /// Members that must first report that they have no writes or hints pending from a further epoch.
     Drained(Vec<NodeId>),
-    /// The end of the change that moves the partition.
+    /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// Nodes that have not deleted their leftover data of the partition.
+    /// Nodes that owned the partition around a move, and have not yet reported the deletion of data that they don't
+    /// own.
     Leftovers(Vec<NodeId>),
-    /// Owners that have not confirmed the closed epoch.
+    /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The latest closed epoch, with its clock. Owners refuse late copies of writes up to that epoch.
+    /// The latest epoch from which no member has a write or hint pending, with its clock bound. Owners refuse late
+    /// copies of writes up to that epoch.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -84,20 +87,20 @@ impl State {
         Watermark { epoch, clock: self.gc.clocks.get(&epoch).copied().unwrap_or_default() }
     }
 
-    /// The latest `Drained` report of a member.
+    /// A member's latest report to tombstone GC: the epoch up to which it has no write or hint pending.
     #[must_use]
     pub fn drained(&self, node: NodeId) -> Watermark {
         self.gc.drained.get(&node).and_then(|reports| reports.last()).copied().unwrap_or_default()
     }
 
-    /// The latest closed epoch that an owner has confirmed for a partition.
+    /// The latest epoch up to which an owner has reported that it has all records of a partition.
     #[must_use]
     pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
         let ahead = self.gc.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
         ahead.unwrap_or_else(|| self.watermark(partition).epoch)
     }
 
-    /// Whether `epoch` is a closed epoch that an owner can still confirm.
+    /// Whether tombstone GC still accepts owners' reports that they are in sync up to `epoch`.
     #[must_use]
     pub fn knows_closing(&self, epoch: Epoch) -> bool {
         self.gc.clocks.contains_key(&epoch)
@@ -108,7 +111,7 @@ impl State {
         self.gc.leftovers.get(&partition).into_iter().flatten().copied()
     }
 
-    /// The leftover nodes of every partition that has any.
+    /// For each partition, the nodes that may store its data without owning it.
     pub(super) const fn all_leftovers(&self) -> &BTreeMap<PartitionId, BTreeSet<NodeId>> {
         &self.gc.leftovers
     }
@@ -119,7 +122,7 @@ impl State {
         self.gc.leftovers.values().any(|nodes| nodes.contains(&node))
     }
 
-    /// The owners of a partition in any keyspace. All of them must confirm before its watermark advances.
+    /// The owners of a partition in any keyspace. All of them must be in sync before its GC watermark advances.
     #[must_use]
     pub fn gc_owners(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition, self.widest())
@@ -155,7 +158,7 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The members whose `Drained` report is missing before another epoch can be closed.
+    /// The members that block tombstone GC, because they have not reported a further epoch as free of pending writes.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -217,7 +220,7 @@ impl State {
         Ok(())
     }
 
-    /// Advances a partition's watermark to the latest epoch that all its owners have confirmed.
+    /// Advances a partition's GC watermark to the latest epoch up to which all its owners have reported being in sync.
     fn advance_watermark(&mut self, partition: PartitionId) {
         let owners = self.gc_owners(partition);
         let Some(epoch) = owners.iter().map(|owner| self.confirmed(partition, *owner)).min() else { return };
@@ -248,8 +251,8 @@ impl State {
         Ok(())
     }
 
-    /// Voids the confirmations of moving partitions when a change begins, and marks their old and new owners as
-    /// leftovers.
+    /// Suspends tombstone GC for the partitions that begin to move. Discards their owners' reports of being in sync,
+    /// and marks their old and new owners as possibly storing data that they don't own.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
             let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -259,7 +262,7 @@ impl State {
         }
     }
 
-    /// Closes the latest epoch of which all living members are drained. Runs after every applied entry.
+    /// Closes the latest epoch from which no living member has a write or hint pending. Runs after every log entry.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -269,7 +272,8 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // The clock reported for a later epoch is no lower bound for the timestamps right after `epoch`.
+        // Ignore reports for epochs after `epoch`: their clocks may exceed timestamps that were assigned in `epoch +
+        // 1`.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();
@@ -278,7 +282,7 @@ impl State {
         self.gc.forget_clocks();
     }
 
-    /// Deletes the reports, confirmations and leftover marks of nodes that are no longer members.
+    /// Deletes all that tombstone GC has recorded about nodes that are no longer members.
     fn forget_removed_members(&mut self) {
         let gone = |node: &&NodeId| !self.members.contains_key(*node);
         let known = self.gc.drained.keys().chain(self.gc.leftovers.values().flatten());

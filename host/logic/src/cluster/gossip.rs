@@ -31,12 +31,12 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// Number of indirect probers in addition to the fanout. They cost nothing while direct probes are answered. Under
-/// packet loss, each one makes a false suspicion five times rarer. Every suspicion is gossiped to all members, so this
-/// keeps the cost per node from growing with the cluster.
+/// Number of members, in addition to the gossip fanout, that probe a silent member indirectly. They cost nothing while
+/// direct probes are answered. Under packet loss, each extra prober makes a false suspicion five times rarer. Every
+/// suspicion is gossiped to all members, so rare suspicions keep the cost per node from growing with the cluster.
 const EXTRA_PROBERS: usize = 2;
 
-/// Maximum number of apparently dead members that get an announce in one round. The next round continues with the rest.
+/// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
 const ANNOUNCES_MAX: usize = 16;
 
 /// Timing of the failure detector. The defaults suit one data centre: a dead node is detected within about two seconds.
@@ -52,7 +52,7 @@ pub struct GossipSettings {
     pub suspicion_ms: u64,
     /// Interval at which updates are gossiped in addition to the probes, in milliseconds.
     pub gossip_period_ms: u64,
-    /// Interval between announces to members that seem dead, in milliseconds.
+    /// Interval between attempts to contact members that seem dead, in milliseconds.
     pub announce_period_ms: u64,
     /// Number of members that each gossip round goes to. The number of indirect probers is two higher.
     pub fanout: u8,
@@ -72,8 +72,8 @@ impl Default for GossipSettings {
 }
 
 impl GossipSettings {
-    /// Clamps the settings to workable values. The config refuses other values; a zero period would cause an endless
-    /// loop.
+    /// Clamps the gossip settings to workable values, since a zero period would cause an endless loop. Config
+    /// validation already rejects values outside these bounds.
     fn clamped(&self) -> Self {
         let probe_period_ms = self.probe_period_ms.max(2);
         Self {
@@ -99,8 +99,8 @@ impl GossipSettings {
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
-            // `Membership` sends the announces itself. foca stops them when no member seems alive, just when they are
-            // needed.
+            // This module sends the periodic announce messages itself. The foca crate would stop sending them when no
+            // member seems alive, which is when they are needed.
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(gossip),
@@ -108,7 +108,7 @@ impl GossipSettings {
     }
 }
 
-/// Why a datagram was dropped. Nothing changed.
+/// Why a gossip datagram was dropped. A dropped datagram has no effect on the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Dropped {
     /// The sender, or the node that an indirect probe names, is not a member.
@@ -132,11 +132,11 @@ pub enum Dropped {
 }
 
 impl Dropped {
-    /// All reasons, for per-reason counters.
+    /// All reasons for dropping a gossip datagram, so that each can have a counter.
     pub const ALL: [Self; 6] =
         [Self::Stranger, Self::Stale, Self::Ahead, Self::Misdirected, Self::Mismatch, Self::Malformed];
 
-    /// A short stable name, for metrics.
+    /// A short, stable name for the reason why a datagram was dropped, for use in metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -165,12 +165,12 @@ pub struct Membership {
     roster: BTreeMap<NodeId, Incarnation>,
     /// Other members that seem alive.
     alive: BTreeSet<NodeId>,
-    /// What `alive` was when [`Membership::take_changes`] was last called.
+    /// The members that seemed alive at the last call of [`Membership::take_changes`].
     reported: BTreeSet<NodeId>,
-    /// The last member that got an announce. The next round continues after it.
+    /// The apparently dead member that this node tried to contact last. The next round continues after that member.
     announced: NodeId,
     announce_us: u64,
-    /// A timer that is overdue by more than this shows that this process was paused.
+    /// If a timer is overdue by more than this many microseconds, this process counts as having been paused.
     pause_min_us: u64,
     /// Total time that this process was paused. It does not count towards the timeouts of other members.
     paused_us: u64,
@@ -212,8 +212,8 @@ impl Membership {
 
     /// Sets the member list from the epoch log. Call this whenever the members may have changed.
     ///
-    /// This node gossips only with members. A new or restarted member is presumed alive, gets an announce, and is
-    /// probed. If it is not running, that is detected as fast as any other failure. A removed member is forgotten.
+    /// This node gossips only with members. A new or restarted member is presumed alive, and is contacted and probed.
+    /// If that member is not running, this is detected as fast as any other failure. A removed member is forgotten.
     pub fn roster(&mut self, now: Now, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
         let mut roster = BTreeMap::new();
         // A node that is not a member gossips with no other node.
@@ -283,7 +283,7 @@ impl Membership {
     /// Fires all timers that are due.
     pub fn tick(&mut self, now: Now, out: &mut Datagrams) {
         let now = self.running_time(now);
-        // The loop terminates: no period is zero, so a timer is always set again for later than `now`, in its one slot.
+        // The loop terminates because no period is zero: a timer that fires is rescheduled for later than `now`.
         while let Some(due) = self.timers.pop(now) {
             match due {
                 Due::Announce => self.announce(now, out),
@@ -365,7 +365,7 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// The highest renewal of this node's current incarnation that a datagram mentions.
+    /// The highest rejoin counter (`renewal`) that a datagram attributes to this node's current incarnation.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -376,8 +376,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Takes a renewal above one that another member wrongly has for this node. Otherwise the wrong identity would
-    /// always win over this node's own messages.
+    /// Raises this node's rejoin counter above a value that another member wrongly attributes to this node. Otherwise
+    /// that false identity would always win over this node's own messages.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -385,7 +385,7 @@ impl Membership {
         }
     }
 
-    /// Sends announces to members that seem dead, so that the two sides of a healed network partition find each other.
+    /// Contacts members that seem dead, so that the two sides of a healed network partition find each other.
     fn announce(&mut self, now: MonoUs, out: &mut Datagrams) {
         let after = self.roster.range((core::ops::Bound::Excluded(self.announced), core::ops::Bound::Unbounded));
         let targets: Vec<Identity> = after
@@ -401,7 +401,8 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// The identity that foca has for a member. An announce to it shows the member which renewal this node has for it.
+    /// A member's identity as this node last saw it in gossip. Addressing the member by it lets the member correct an
+    /// outdated or false rejoin counter.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -418,15 +419,16 @@ impl Membership {
         self.alive.remove(&node);
     }
 
-    /// Makes foca resume probing. After a change of its identity, foca stays disconnected until it receives a datagram.
-    /// Applying an empty list of updates makes it notice that it has members.
+    /// Makes the SWIM library (foca) resume probing. After this node's identity changes, foca stays idle until it
+    /// receives a datagram. An empty list of updates makes foca notice that other members exist.
     fn resume_probing(&mut self, now: MonoUs, out: &mut Datagrams) {
         self.drive(now, out, |swim, runtime| swim.apply_many(core::iter::empty(), false, &mut *runtime));
     }
 
     /// The monotonic time without the periods in which this process was paused.
     ///
-    /// After a pause, the acks of other members are still unread in the socket. By the real clock, all would time out.
+    /// After a pause, the acks of other members are still unread in the socket. By the real clock, all pending probes
+    /// would time out.
     fn running_time(&mut self, now: Now) -> MonoUs {
         let seen = now.mono_us.saturating_sub(self.paused_us);
         match self.timers.next() {
@@ -438,7 +440,7 @@ impl Membership {
         }
     }
 
-    /// Runs one call of foca, and applies its sends, timers and notifications. `None` if foca returned an error.
+    /// Calls the SWIM library (foca), and carries out its sends, timers and notifications. `None` if the call failed.
     fn drive(
         &mut self,
         now: MonoUs,
@@ -451,12 +453,12 @@ impl Membership {
     }
 }
 
-/// Whether `id` is a member with its current incarnation and a plausible renewal.
+/// Whether a gossip identity names a member with its current incarnation, and has a plausible rejoin counter.
 fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }
 
-/// Receives the sends, timers and notifications of one call of foca.
+/// Receives the datagrams, timers and notifications that one call of the SWIM library (foca) produces.
 struct FocaRuntime<'a> {
     now: MonoUs,
     roster: &'a BTreeMap<NodeId, Incarnation>,
@@ -470,9 +472,9 @@ impl foca::Runtime<Identity> for FocaRuntime<'_> {
         match notification {
             Notification::MemberUp(id) => drop(self.alive.insert(id.node)),
             Notification::MemberDown(id) => drop(self.alive.remove(&id.node)),
-            // A node has a new identity. A change of its liveness arrives as `MemberUp` or `MemberDown`.
+            // Ignore a member's change of identity. A change of its liveness arrives as `MemberUp` or `MemberDown`.
             Notification::Rename(..)
-            // These concern this node, which keeps running and rejoins with the next renewal.
+            // Ignore notifications about this node. If others declare it down, it keeps running and rejoins.
             | Notification::Active | Notification::Idle | Notification::Defunct | Notification::Rejoin(_) => {}
         }
     }

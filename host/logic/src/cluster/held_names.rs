@@ -11,20 +11,20 @@ use alloc::string::ToString;
 use core::mem::take;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of held names. All of them are part of every snapshot.
+/// Maximum number of dropped keyspaces whose names are still reserved. All these names are part of every snapshot.
 pub(super) const HELD_NAMES_MAX: usize = 4_096;
 
 /// Why the name of a dropped keyspace can't be used again yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldName {
-    /// The epoch that began with the drop.
+    /// The first epoch in which the dropped keyspace no longer exists.
     pub dropped_in: Epoch,
-    /// Living members that have not reported the drop as applied. Never empty.
+    /// Living members that have not yet reported that they applied the keyspace drop. Never empty.
     pub waits: BTreeSet<NodeId>,
 }
 
 impl State {
-    /// The epoch of the latest drop that this member has yet to report as applied.
+    /// The epoch of the latest keyspace drop that this member has yet to report as applied.
     #[must_use]
     pub fn unreported_drop(&self, node: NodeId) -> Option<Epoch> {
         self.held_names.values().filter(|held| held.waits.contains(&node)).map(|held| held.dropped_in).max()
@@ -35,7 +35,7 @@ impl State {
         Err(Refusal::NameHeld { keyspace: name.to_string(), waits: held.waits.iter().copied().collect() })
     }
 
-    /// Holds the name of a keyspace whose drop begins the next epoch.
+    /// Reserves the name of a keyspace that is being dropped, until all living members have applied the drop.
     pub(super) fn hold_name(&mut self, name: &str) -> Result<(), Refusal> {
         if self.level < HELD_NAMES_LEVEL {
             return Ok(());
@@ -59,7 +59,7 @@ impl State {
         }
     }
 
-    /// Frees the names that wait for no living member.
+    /// Frees the names of dropped keyspaces for reuse, once every living member has applied the drop.
     pub(super) fn release_names(&mut self) {
         let mut names = take(&mut self.held_names);
         names.retain(|_, held| {

@@ -9,16 +9,17 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of events in the history. The oldest event is evicted first.
+/// Maximum number of events in the history that `mks epoch` shows. The oldest event is evicted first.
 pub const HISTORY_MAX: usize = 256;
 
-/// The text of a periodic event. It is stored, and [`State::periods_since`] matches it, so it must never change.
+/// The history text for a periodic advance of the epoch. It must never change, because [`State::periods_since`]
+/// searches stored events for it.
 const PERIODIC: &str = "periodic change of the epoch";
 
 /// One change in the history of the epoch log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// The epoch after the change.
+    /// The epoch after this event.
     pub epoch: Epoch,
     /// Time of the request by the proposer's clock, in Unix milliseconds. Zero if unknown.
     pub at_ms: u64,
@@ -26,11 +27,11 @@ pub struct Event {
     pub who: String,
     /// Human-readable description. It is part of the replicated state, so all releases must produce the same text.
     pub what: String,
-    /// Number of consecutive equal events, such as periodic epochs, that this event stands for.
+    /// Number of consecutive equal events, such as periodic epoch advances, that are collapsed into this event.
     pub times: u32,
 }
 
-/// An entry with its author and time. Both are empty for an entry that is not an [`Entry::Signed`].
+/// A log entry with its author and time. Both are empty unless the entry was wrapped in an [`Entry::Signed`].
 pub(super) struct Signed<'a> {
     pub(super) who: &'a str,
     pub(super) at_ms: u64,
@@ -68,7 +69,7 @@ impl Entry {
         }
     }
 
-    /// The text of the entry for the history; `None` for internal steps, and for entries that changed nothing.
+    /// Describes a log entry for `mks epoch`. `None` for internal steps, and for entries that changed nothing.
     fn history_text(&self, before: Epoch, after: Epoch) -> Option<String> {
         Some(match self {
             Self::Found { partition_bits, .. } => format!("the cluster was created with 2^{partition_bits} partitions"),
@@ -90,7 +91,8 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::Confirm { .. } | Self::Rid { .. } | Self::DropsApplied { .. } => return None,
-            // The text of a plugin entry needs the plugin's name from the state: `State::plugin_history_text`.
+            // `State::plugin_history_text` describes plugin entries, because that needs the plugin's name from the
+            // state.
             Self::InstallPlugin { .. }
             | Self::HoldPlugin { .. }
             | Self::RemovePlugin { .. }
@@ -118,8 +120,8 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Counts the periodic epochs after `epoch`, as a measure of elapsed time. All epochs older than the history count
-    /// too.
+    /// Counts the periodic epoch advances after `epoch`, as a measure of elapsed time. Epochs that were already evicted
+    /// from the history all count as periodic.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -131,20 +133,21 @@ impl State {
     /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // A leaving member is removed one epoch before its event. For a dead member, this may pick the following event.
+        // A node's departure is recorded one epoch after its removal. For a dead node, this may pick the following
+        // event.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
-        // If the event was evicted, the oldest remaining event is later, and so still an upper bound.
+        // If the event of the node's departure was evicted, the oldest remaining event still gives an upper bound.
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 
-    /// The text that the history would have for an entry of an operator.
+    /// Describes an operator's log entry in the words that `mks epoch` would show.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
         entry.history_text(self.epoch, self.epoch).or_else(|| self.plugin_history_text(entry))
     }
 
-    /// Adds the events of an applied entry to the history.
+    /// Records what an applied log entry did, in the history that `mks epoch` shows.
     pub(super) fn record_history(&mut self, signed: &Signed<'_>, before: Epoch, change_before: Option<(u64, u32)>) {
         let mut record = |what: String| push_event(&mut self.history, self.epoch, signed, what);
         if let Some(what) = signed.entry.history_text(before, self.epoch) {
@@ -173,7 +176,7 @@ impl State {
 }
 
 impl State {
-    /// Adds the event of a plugin entry to the history, and arms the plugins that all living members have.
+    /// Records a plugin's log entry in the history, and makes the plugins that all living members have usable.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             push_event(&mut self.history, self.epoch, signed, what);

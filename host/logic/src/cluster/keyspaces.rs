@@ -20,7 +20,7 @@ impl State {
     /// How many keyspaces were dropped so far.
     #[must_use]
     pub fn dropped_keyspaces(&self) -> u32 {
-        // Ids begin at 1.
+        // Keyspace ids begin at 1, and are never reused.
         self.keyspace_next.saturating_sub(1 + self.keyspaces.len() as u32)
     }
 
@@ -78,7 +78,7 @@ impl State {
         keyspace.set_copies(has);
         self.keyspaces.insert(id, keyspace);
         self.request_copies(id, wanted);
-        // If the new N exceeds the ring's width, request a wider ring first.
+        // If the new N exceeds the ring's number of owners per partition, request a ring with more owners first.
         self.requested_changes += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
         self.fit_shadow(id);
         self.advance();

@@ -8,48 +8,52 @@ use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::format;
 
-/// The highest level that this release supports. docs/design/membership.md says how a change of a format uses it.
+/// The highest feature level that this release supports. docs/design/membership.md explains how levels gate new
+/// formats.
 ///
 /// - 0: the first release.
-/// - 1: a state is stored with its level in front; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
+/// - 1: the stored cluster state begins with its level; [`ADDRESSES_MOVE_LEVEL`]; [`DROP_LEVEL`]; [`PAUSE_LEVEL`];
 ///   [`QUERIES_LEVEL`].
 /// - 2: [`ACCESS_LEVEL`].
 /// - 3: [`HELD_NAMES_LEVEL`].
 pub const LEVEL: u32 = 3;
 
-/// From this level on, the name of a dropped keyspace is held until every member has applied the drop.
+/// From this feature level on, the name of a dropped keyspace stays reserved until every member has applied the drop.
 pub const HELD_NAMES_LEVEL: u32 = 3;
 
-/// From this level on, the cluster can have users, and peers must prove the cluster key by challenge and response.
+/// From this feature level on, the cluster can have users, and peers prove the cluster key by challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
-/// From this level on, a starting node can take over an address that the log has for another member. That member then
-/// has no addresses until it rejoins. The leader first checks that it no longer answers there.
+/// From this feature level on, a starting node can take over the address of another member. The leader first checks
+/// that the other member no longer answers there. That member then has no addresses until it rejoins.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
-/// From this level on, keyspaces can be dropped.
+/// From this feature level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;
 
-/// From this level on, the first quarantine of a plugin that failed too often is temporary.
+/// From this feature level on, the first quarantine of a plugin that failed too often is temporary.
 pub const PAUSE_LEVEL: u32 = 1;
 
-/// From this level on, a node serves pages ([`crate::protocol::page`]), watches and session tokens for other nodes.
+/// From this feature level on, a node serves paged range reads and scans ([`crate::protocol::page`]), watches and
+/// session tokens for other nodes.
 pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
-    /// The members that were not declared dead. All of them must support a level before it is raised.
+    /// The members that were not declared dead. All of them must support a feature level before the cluster uses it.
     fn living(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, member)| (*node, member))
     }
 
-    /// The entry that raises the level, if all members support a higher one. The leader proposes it.
+    /// The log entry that raises the cluster's feature level, if all members support a higher one. The leader proposes
+    /// it.
     ///
     /// `supports` returns the highest level that a process supports, given its node id and boot id, or `None` if the
     /// process did not answer.
     #[must_use]
     pub fn level_entry(&self, supports: impl Fn(NodeId, u128) -> Option<u32>) -> Option<Entry> {
-        // Wait for all expected members. One of them may run an older release, which could not join at a higher level.
+        // Wait for all expected members to join. One may run an older release, which could not join once the feature
+        // level is raised.
         if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return None;
         }

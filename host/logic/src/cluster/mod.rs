@@ -65,9 +65,9 @@ pub const NAME_BYTES_MAX: usize = 64;
 pub const ADDRESS_BYTES_MAX: usize = 261;
 /// Maximum default lifetime (TTL) of a keyspace's writes, in milliseconds: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
-/// Number of earlier boot ids that are kept per member, so that a late entry of an earlier process is recognised.
+/// Number of earlier boot ids (node starts) kept per member, to recognise a delayed log entry from before a restart.
 pub const SUPERSEDED_MAX: usize = 8;
-/// Maximum number of boot ids that a data directory may report in [`BootIds::since`].
+/// Maximum number of starts that a node may report since it was last admitted to the cluster ([`BootIds::since`]).
 pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
@@ -77,27 +77,25 @@ pub const DEFAULT_KEYSPACE: &str = "default";
 pub struct State {
     /// Random id of the cluster, chosen at bootstrap. Zero before bootstrap.
     pub cluster: u128,
-    /// Rises with every change that owners or coordinators must agree on.
+    /// The configuration number. It rises with every change that owners or coordinators must agree on.
     pub epoch: Epoch,
     /// The ring has 2^`partition_bits` partitions (Q). Fixed at bootstrap.
     pub partition_bits: u8,
     /// Number of members that must join before the first ring is computed.
     pub expect: u32,
-    /// The member list.
     pub members: BTreeMap<NodeId, Member>,
     /// The partition assignment in force; `None` while the cluster forms.
     pub ring: Option<Ring>,
     /// The change of the ring, or of replication settings, that is in progress.
     pub change: Option<Change>,
-    /// Number of changes that have begun.
+    /// Number of ring or replication changes that have begun.
     pub changes: u64,
     /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
     pub requested_changes: u64,
     /// The value of [`Self::requested_changes`] for which the latest ring was computed.
     pub planned_changes: u64,
-    /// Former members.
     pub removed: BTreeMap<NodeId, Removed>,
-    /// The latest [`HISTORY_MAX`] events, oldest first.
+    /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
     pub history: VecDeque<Event>,
     pub keyspaces: BTreeMap<KeyspaceId, Keyspace>,
     /// The next keyspace id; ids are never reused.
@@ -106,25 +104,25 @@ pub struct State {
     pub default_resolver: String,
     /// Content hash of [`Self::default_resolver`].
     pub default_resolver_hash: Option<ResolverHash>,
-    /// The last [`SUPERSEDED_MAX`] boot ids of each member before its current one, oldest first.
+    /// The ids of each member's previous starts (boot ids), oldest first and at most [`SUPERSEDED_MAX`].
     pub superseded: BTreeMap<NodeId, Vec<u128>>,
     /// Installed plugins, by content hash.
     pub plugins: BTreeMap<ResolverHash, Plugin>,
     /// Progress of tombstone GC.
     pub gc: GcState,
-    /// The plugin on trial in each keyspace. It gets the resolver's conflicts but decides nothing: [`Self::shadowed`].
+    /// The resolver on trial in each keyspace. It sees the conflicts, but its results are not used: [`Self::shadowed`].
     pub shadows: BTreeMap<KeyspaceId, ResolverHash>,
-    /// Requested N, R and W of the keyspaces whose change has not begun yet.
+    /// Requested N, R and W of the keyspaces that have not yet begun the transition to these settings.
     pub wanted: BTreeMap<KeyspaceId, Copies>,
     // Later releases add fields here, at the end, and never to the nested types. A field that is missing in the stored
     // bytes is decoded as zero.
     /// The feature level that all members support, up to [`LEVEL`]. Each new entry, rule or format requires a level.
     pub level: u32,
-    /// Plugins that have had their one temporary quarantine, with the epoch in which it began: [`Self::paused`].
+    /// Plugins that have used up their one temporary quarantine, each with the epoch in which it began.
     pub pauses: BTreeMap<ResolverHash, Epoch>,
     /// Users and their rights.
     pub access: Access,
-    /// Names of dropped keyspaces that can't be used again yet. From [`HELD_NAMES_LEVEL`] on.
+    /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
 }
 
@@ -157,54 +155,55 @@ pub enum Entry {
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// The boot ids stored in the data directory. They reveal an old copy of the directory.
+        /// The ids of the node's starts, as stored in its data directory. They reveal if the directory is an old copy.
         boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
     Form {
-        /// Must have the width [`State::ring_width`].
+        /// The first ring. It must have [`State::ring_width`] owners per partition.
         ring: Ring,
     },
     /// Creates a keyspace.
     CreateKeyspace { keyspace: Keyspace },
-    /// Replaces the definition of the keyspace with this name. A new N takes effect after a change has moved the data.
+    /// Replaces the definition of the keyspace with this name. A new N takes effect after the data has moved.
     AlterKeyspace { keyspace: Keyspace },
     /// Begins the next epoch without a change of the configuration. Proposed periodically.
     Advance,
     /// An operator requests a membership change.
     Change {
         request: ChangeRequest,
-        /// The epoch of the plan that the operator saw, if any. The entry is refused if the epoch has changed since.
+        /// The epoch of the dry run that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
-    /// Begins a change to the next ring. The leader computes it ([`State::begin_entry`]), and every node verifies it.
+    /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
+    /// it.
     Begin {
         /// The value of [`State::requested_changes`] when the ring was computed.
         requested_changes: u64,
         ring: Ring,
     },
-    /// A new owner has fetched these partitions completely. A partition is cut over when all its new owners have it.
+    /// A new owner has fetched these partitions. Reads of a partition switch over when all its new owners have it.
     Hold {
         /// The [`Change::id`] of the change that moves the partitions.
         change: u64,
         node: NodeId,
         partitions: Vec<PartitionId>,
     },
-    /// A member reports that it has applied the entry that closes a change.
+    /// A member reports that it has applied the last switch of owners in a ring or replication change.
     Seen {
-        /// The [`Change::id`] of the closing change.
+        /// The [`Change::id`] of the ring or replication change that the member reports on.
         change: u64,
         node: NodeId,
     },
     /// Removes a leaving member that owns no partition and has transferred all its data.
     Left { node: NodeId },
-    /// Wraps an entry with its author and time, for the history. `plain.rs` finds this variant by its name.
+    /// Wraps a log entry with its author and time, for `mks epoch`. `plain.rs` finds this variant by its name.
     Signed {
         /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
         who: String,
         /// Time of the request by the proposer's clock, in Unix milliseconds.
         at_ms: u64,
-        /// Must not be another [`Entry::Signed`].
+        /// The wrapped log entry, which must not be another [`Entry::Signed`].
         #[serde(deserialize_with = "plain::entry")]
         entry: Box<Entry>,
     },
@@ -217,7 +216,7 @@ pub enum Entry {
         name: String,
         /// The version that the plugin declares.
         version: String,
-        /// Size of the WebAssembly component.
+        /// Size of the plugin's WebAssembly component, in bytes.
         bytes: u64,
         role: Role,
     },
@@ -225,72 +224,75 @@ pub enum Entry {
     HoldPlugin { plugin: ResolverHash, node: NodeId },
     /// Removes a plugin that no keyspace uses.
     RemovePlugin { plugin: ResolverHash },
-    /// Stops a plugin on all nodes, because it failed too often or violated a law of its contract.
+    /// Stops a plugin on all nodes, because it failed too often or violated a required property such as determinism.
     QuarantinePlugin {
         plugin: ResolverHash,
         /// The member that reports the failure.
         node: NodeId,
-        /// Description of the failure, up to [`REASON_BYTES_MAX`] bytes.
+        /// Description of the plugin's failure, up to [`REASON_BYTES_MAX`] bytes.
         reason: String,
     },
     /// Ends the quarantine of a plugin.
     ReleasePlugin { plugin: ResolverHash },
-    /// A member coordinates no write and keeps no hint of this epoch or an earlier one, and never will again.
+    /// A member reports to tombstone GC that it has no write or hint pending up to some epoch, and never will again.
     Drained {
         node: NodeId,
-        /// The incarnation of the process that reports.
+        /// The incarnation of the reporting node. A report from before a restart is refused.
         incarnation: Incarnation,
-        /// The drained epoch, and a clock below all timestamps that the member will assign or keep in later epochs.
+        /// The last epoch without pending writes or hints, and a clock below all the member's timestamps of later
+        /// epochs.
         watermark: Watermark,
     },
-    /// An owner has every record of these partitions that the other owners had when the epoch `closed` was closed.
+    /// An owner reports to tombstone GC that it has all records of these partitions that the other owners had when the
+    /// epoch `closed` stopped accepting writes.
     Confirm {
         node: NodeId,
-        /// The latest closed epoch that the owner had applied when it compared the partitions.
+        /// The latest epoch that accepted no more writes when the owner compared its partitions with the other owners.
         closed: Epoch,
-        /// The value of [`State::changes`] when the owner compared the partitions.
+        /// The value of [`State::changes`] when the owner compared its partitions. A later ring change voids the
+        /// report.
         changes: u64,
-        /// Up to [`CONFIRM_MAX`] partitions.
+        /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
     },
     /// A node has deleted its data of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// The value of [`State::changes`] when the node checked its disk.
+        /// The value of [`State::changes`] when the node checked its disk. A later ring change voids the report.
         changes: u64,
     },
-    /// Starts or ends the trial of a plugin as the shadow of a keyspace's resolver. A new shadow replaces the previous
-    /// one.
+    /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
+    /// replaces the keyspace's previous trial.
     ShadowPlugin {
         plugin: ResolverHash,
         /// Name of the keyspace.
         keyspace: String,
-        /// `true` starts the trial, `false` ends it.
+        /// `true` starts the trial of the resolver, and `false` ends the trial.
         on: bool,
     },
-    /// Begins a change to the N, R and W in [`State::wanted`]. The leader proposes it.
+    /// Begins the transition of keyspaces to their requested N, R and W ([`State::wanted`]). The leader proposes it.
     BeginCopies {
         /// The value of [`State::changes`] when the leader made this entry.
         changes: u64,
     },
-    /// An [`Entry::AlterKeyspace`] that follows a plan which the operator saw.
+    /// Like [`Entry::AlterKeyspace`], but valid only if the operator's dry run is still current.
     AlterPlanned {
         keyspace: Keyspace,
-        /// The epoch of the plan. The entry is refused if the epoch has changed since.
+        /// The epoch of the operator's dry run. The entry is refused if the epoch has changed since.
         seen: Epoch,
     },
     // Later releases add entries here, at the end, and propose them only once the cluster has the required level.
-    /// Raises the cluster's level. Refused if a member has joined or restarted since the leader polled the members.
+    /// Raises the cluster's feature level. Refused if a member has joined or restarted since the leader polled them.
     Level {
         level: u32,
-        /// The members that support the level, each with its boot id.
+        /// The members that support the new feature level, each with the id of its current start (boot id).
         members: BTreeMap<NodeId, u128>,
     },
     /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
     DropKeyspace {
         /// Name of the keyspace.
         keyspace: String,
-        /// The epoch of the plan that the operator saw, if any. The entry is refused if the epoch has changed since.
+        /// The epoch of the dry run that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
     /// Quarantines a plugin that failed too often. The plugin's first such quarantine is temporary. From
@@ -299,10 +301,10 @@ pub enum Entry {
         plugin: ResolverHash,
         /// The member on which the plugin failed.
         node: NodeId,
-        /// Description of the failure, up to [`REASON_BYTES_MAX`] bytes.
+        /// Description of the plugin's failure, up to [`REASON_BYTES_MAX`] bytes.
         reason: String,
     },
-    /// Ends a temporary quarantine whose time is up.
+    /// Ends the temporary quarantine of a plugin when its time is up.
     ResumePlugin {
         plugin: ResolverHash,
         /// The epoch in which the quarantine began.
@@ -310,14 +312,14 @@ pub enum Entry {
     },
     /// Changes users, roles or tokens. Requires [`ACCESS_LEVEL`].
     Access {
-        /// The author must still have the right `users` when the entry is applied.
+        /// The credential of the change's author. It must still have the right `users` when the entry is applied.
         author: Credential,
         change: Box<AccessChange>,
     },
     /// A member has durably applied all drops of keyspaces up to an epoch. From [`HELD_NAMES_LEVEL`] on.
     DropsApplied {
         node: NodeId,
-        /// The epoch of the latest of these drops.
+        /// The epoch of the latest keyspace drop that the member has applied.
         epoch: Epoch,
     },
 }
@@ -326,7 +328,7 @@ pub enum Entry {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Applied {
     Done,
-    /// The process was admitted with this incarnation.
+    /// The starting node was admitted to the cluster with this incarnation.
     Opened(Incarnation),
     /// The id of the keyspace that was created, altered or dropped.
     Keyspace(KeyspaceId),
@@ -356,7 +358,8 @@ impl State {
         self.ring.is_none().then(|| (u32::try_from(self.members.len()).unwrap_or(u32::MAX), self.expect))
     }
 
-    /// Number of owners per partition in the ring. While the cluster forms: the width for the present members.
+    /// Number of owners per partition in the ring. Before the first ring exists: the number that the joined members
+    /// allow.
     #[must_use]
     pub fn ring_width(&self) -> u8 {
         self.ring.as_ref().map_or_else(
@@ -373,7 +376,8 @@ impl State {
         members.map(|(&node, m)| Candidate { node, zone: &m.zone, weight: m.weight }).collect()
     }
 
-    /// The entry that forms the cluster, once all expected members have joined. The leader proposes it.
+    /// The log entry that installs the first ring, once all expected members have joined. The leader proposes the
+    /// entry.
     #[must_use]
     pub fn form_entry(&self) -> Option<Entry> {
         let (joined, expected) = self.forming()?;

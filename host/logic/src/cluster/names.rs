@@ -6,7 +6,7 @@ use alloc::string::String;
 
 /// Maximum length of a plugin's version, in bytes.
 pub const VERSION_BYTES_MAX: usize = 32;
-/// Separates a plugin's name from its version. The names of built-in resolvers don't contain it.
+/// The character that separates a plugin's name from its version. Names of built-in resolvers don't contain it.
 pub(super) const AT: char = '@';
 
 /// Names appear in commands and paths, so they are 1 to [`NAME_BYTES_MAX`] of `a-z 0-9 . _ -`, with no leading dot.

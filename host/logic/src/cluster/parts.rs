@@ -15,16 +15,16 @@ pub enum MemberState {
     /// The node has joined, and owns no data until an operator accepts it.
     #[default]
     Joining,
-    /// The node owns its share of the data, or will after the current change.
+    /// The node owns its share of the data, or will once the pending ring change ends.
     Up,
     /// The node transfers its data to other nodes, and then leaves.
     Leaving,
-    /// The node was declared dead. The others no longer wait for it.
+    /// An operator declared the node dead, so the cluster no longer waits for it.
     Dead,
 }
 
 impl MemberState {
-    /// The state's name in messages and in JSON.
+    /// The name of the member state in messages and in JSON.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -60,24 +60,24 @@ impl Copies {
         self.r + self.w > self.n
     }
 
-    /// Whether nodes can switch to `then` one by one, without a change: N is equal, and neither quorum is larger.
+    /// Whether nodes can switch to the settings `then` one by one, without coordination: N stays, and R and W don't
+    /// grow.
     ///
-    /// A larger W needs a change, because earlier writes may be on fewer owners. A larger R needs a change, because a
-    /// node that has not applied it still reads with the old R. That node would miss writes once W is lowered.
+    /// Raising W needs coordination, because earlier writes may be on fewer owners. Raising R does too, because a
+    /// lagging node still reads with the old R. That node would miss writes once W is lowered.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
     }
 }
 
-/// The `host:port` addresses of a member. All are empty after another member took over one of them, until it rejoins.
+/// The `host:port` addresses of a member. If another node takes one over, all are empty until this member rejoins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
-    /// gRPC for clients.
+    /// The address of the gRPC service for clients.
     pub client: String,
-    /// gRPC for other nodes; gossip uses the same port on UDP.
+    /// The address of the gRPC service for other nodes. Gossip uses the same port on UDP.
     pub peer: String,
-    /// HTTP.
     pub http: String,
 }
 
@@ -88,7 +88,7 @@ pub struct Member {
     pub directory: u128,
     /// Random id of the latest admitted process that opened the data directory.
     pub boot_id: u128,
-    /// The incarnation granted to the process `boot_id`; zero before the first admission.
+    /// The incarnation that the epoch log granted to the node's latest start; zero before the first admission.
     pub incarnation: Incarnation,
     pub addresses: Addresses,
     /// Failure domain. A partition's owners are in different zones if possible. Empty: the member is its own zone.
@@ -111,7 +111,7 @@ pub struct Keyspace {
     pub r: u8,
     /// Number of owners that must store a write before it is acknowledged.
     pub w: u8,
-    /// What an acknowledgement promises.
+    /// Whether an acknowledged write survives a power cut, or only a crash of the process.
     pub durability: Durability,
     /// Default lifetime of writes, in milliseconds. Zero: values never expire.
     pub ttl_ms: u64,
@@ -154,8 +154,8 @@ impl Keyspace {
         self.purges() || self.causal && !self.typed()
     }
 
-    /// Whether tombstone GC applies to the keyspace. Only with `lww` does a tombstone hide nothing but earlier
-    /// timestamps. A plugin can't pass for `lww`, because its name includes a version.
+    /// Whether tombstone GC applies to the keyspace. It needs last write wins (`lww`), where a tombstone hides only
+    /// versions with earlier timestamps. A plugin can't pass for `lww`, because a plugin's name includes a version.
     #[must_use]
     pub fn purges(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
@@ -185,18 +185,19 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        // A value that expired on one owner could come back in a state that was derived from it.
+        // Data types can't have a TTL: a value that expired on one owner could return in a state that was derived from
+        // it.
         if self.typed() && (!self.causal || ttl_ms != 0) {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }
-        // Without a context, a client's write of the merged value could not replace the siblings.
+        // Without a causal context, a client's write of the merged value could not replace the siblings.
         if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
             ));
         }
-        // An expired value would still take part in later conflicts.
+        // A resolver that merges on write can't have a TTL: an expired value would still take part in later conflicts.
         if self.role == Role::WriteMerger && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \

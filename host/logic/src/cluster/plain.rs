@@ -14,7 +14,7 @@ pub(super) fn entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<En
     Entry::deserialize(Plain(deserializer)).map(Box::new)
 }
 
-/// Wraps the deserializer `D`, and fails on the variant [`Entry::Signed`].
+/// Wraps a deserializer, and fails on the variant [`Entry::Signed`], so that log entries can't nest without limit.
 struct Plain<D>(D);
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Plain<D> {

@@ -1,4 +1,4 @@
-//! Dry runs: computes which partitions a change would move, before an operator requests it.
+//! Dry runs: computes which partitions a membership or keyspace change would move, before an operator requests it.
 
 use super::change::ChangeRequest;
 use super::{Copies, Keyspace, Refusal, State};
@@ -7,22 +7,23 @@ use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-/// The expected effect of a change. Nothing of it is in the epoch log yet.
+/// The result of a dry run: the data that a membership or keyspace change would move.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The epoch in which the plan was made. A request that carries it is refused if the epoch has changed since.
+    /// The epoch of this dry run. A request that cites it is refused if the epoch has changed since.
     pub epoch: Epoch,
-    /// The N that the counts refer to: that of the altered keyspace, or else the largest N of all keyspaces.
+    /// The replication factor that the dry run assumes: the altered keyspace's N, or else the largest N of all
+    /// keyspaces.
     pub copies: u8,
     /// Number of partitions that at least one node must fetch.
     pub partitions: u32,
-    /// Number of partition copies that must be fetched, out of `slots`.
+    /// Number of partition copies that new owners must fetch.
     pub moved: u32,
-    /// Total number of partition copies: the number of partitions times `copies`.
+    /// Total number of partition copies: the number of partitions times the replication factor.
     pub slots: u32,
-    /// The load of each node that owns a partition before or after the change, sorted by node id.
+    /// The partition counts of each node that owns a partition before or after the planned change, sorted by node id.
     pub loads: Vec<Load>,
-    /// The gaining and losing nodes of each partition that has any.
+    /// For each partition that would move, the nodes that gain it and the nodes that lose it.
     pub moves: Vec<Move>,
 }
 
@@ -39,7 +40,7 @@ pub struct Load {
 }
 
 impl State {
-    /// Plans these requests, together with earlier requests whose change has not begun. Slow for large clusters.
+    /// Dry-runs membership requests, together with earlier requests that are still queued. Slow for large clusters.
     ///
     /// # Errors
     /// The [`Refusal`] that the epoch log would return for the requests.
@@ -52,8 +53,8 @@ impl State {
         Ok(self.compare((self.latest_ring()?, copies), (&then.solve()?, copies)))
     }
 
-    /// Plans the new definition of a keyspace. The counts refer to this keyspace alone. If the new N needs a wider
-    /// ring, the plan includes that change.
+    /// Dry-runs a new definition of a keyspace, and counts the moves of this keyspace alone. If the new N needs a ring
+    /// with more owners per partition, the result includes that ring change.
     ///
     /// # Errors
     /// The [`Refusal`] that the epoch log would return for the definition.

@@ -4,7 +4,7 @@
 //!
 //! - *Installed* by the node that received the upload.
 //! - *Held* by each member that has fetched, validated and compiled it.
-//! - *Armed* once all living members hold it.
+//! - *Armed* (usable by keyspaces) once all living members hold it.
 //! - *Quarantined* if it fails too often. All nodes then keep all versions in its keyspaces, until the quarantine ends
 //!   or the keyspaces get another resolver.
 
@@ -27,25 +27,25 @@ pub const REASON_BYTES_MAX: usize = 1_024;
 pub struct Plugin {
     /// The name that the plugin declares.
     pub name: String,
-    /// A name and a version identify one content hash until the plugin is removed.
+    /// The version that the plugin declares. With the name, it identifies one content hash until the plugin is removed.
     pub version: String,
-    /// Size of the WebAssembly component.
+    /// Size of the plugin's WebAssembly component, in bytes.
     pub bytes: u64,
     pub role: Role,
     /// The members that have fetched, validated and compiled the plugin.
     pub holders: BTreeSet<NodeId>,
-    /// The epoch in which all living members had the plugin. Keyspaces may use it from then on.
+    /// The epoch from which keyspaces may use the plugin, because all living members had fetched it.
     pub armed: Option<Epoch>,
-    /// Set while the plugin must not run.
+    /// Present while the plugin is stopped on all nodes because of a failure.
     pub quarantine: Option<Quarantine>,
 }
 
 /// Why a plugin must not run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quarantine {
-    /// The member that reported the failure.
+    /// The member that reported the plugin's failure.
     pub node: NodeId,
-    /// Description of the failure.
+    /// Description of the plugin's failure.
     pub reason: String,
     /// The epoch in which the quarantine began.
     pub since: Epoch,
@@ -69,7 +69,7 @@ impl State {
         all.next().is_none().then_some((*first.0, first.1))
     }
 
-    /// The living members that do not have the plugin yet. This includes members that joined after it was armed.
+    /// The living members that do not have the plugin yet, including members that joined after it became usable.
     #[must_use]
     pub fn plugin_waits(&self, plugin: &Plugin) -> Vec<NodeId> {
         let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
@@ -173,7 +173,7 @@ impl State {
         }
         let since = Epoch(self.epoch.0 + 1);
         let plugin = self.known_plugin(hash)?;
-        // Keep the first report. Later reports from other members describe the same fault.
+        // Keep the first report of a plugin's failure. Later reports from other members describe the same fault.
         if plugin.quarantine.is_none() {
             plugin.quarantine = Some(Quarantine { node, reason: reason.to_string(), since });
             self.set_enabled(hash, false);
@@ -205,7 +205,7 @@ impl State {
     pub(super) fn check_resolver(&self, keyspace: &Keyspace, current: Option<ResolverHash>) -> Result<(), Refusal> {
         let (name, hash) = (&keyspace.resolver, keyspace.resolver_hash);
         let Some(plugin) = self.plugins.get(&hash) else {
-            // A built-in resolver needs no upload. A name with a version refers to a plugin that is not installed.
+            // The resolver is not an installed plugin, so it must be built in. Built-in names have no `@version`.
             return if name.contains(AT) { Err(Refusal::PluginUnknown(name.clone())) } else { Ok(()) };
         };
         let full_name = plugin.full_name();
@@ -239,13 +239,13 @@ impl State {
         Ok(())
     }
 
-    /// Returns the keyspace with `quarantined` taken from its plugin. The value in the entry is ignored.
+    /// Returns the keyspace definition with its `quarantined` flag set from the plugin's state, whatever was proposed.
     pub(super) fn with_quarantine_flag(&self, keyspace: &Keyspace) -> Keyspace {
         let plugin = self.plugins.get(&keyspace.resolver_hash);
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
 
-    /// Arms the plugins that all living members have, and returns their names.
+    /// Lets keyspaces use the plugins that all living members have fetched (arms them), and returns their names.
     ///
     /// A plugin becomes ready when the last member reports it, or when a member that lacks it leaves.
     pub(super) fn arm_plugins(&mut self) -> Vec<String> {
@@ -272,7 +272,7 @@ impl State {
         names
     }
 
-    /// The history text of a plugin entry; `None` for other entries. Call this before the entry is applied.
+    /// Describes a plugin's log entry for `mks epoch`; `None` for other entries. Call this before the entry is applied.
     pub(super) fn plugin_history_text(&self, entry: &Entry) -> Option<String> {
         let named = |hash: &ResolverHash| self.plugins.get(hash).map(Plugin::full_name);
         Some(match entry {

@@ -1,4 +1,4 @@
-//! Why the epoch log refuses an entry, and what to do instead.
+//! The reasons why the epoch log refuses an entry, with error messages that tell the operator what to do.
 
 use crate::model::id::{Epoch, NodeId};
 use crate::port::ResolverHash;
@@ -7,18 +7,18 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Why an entry of the epoch log changes nothing. The state is as before.
+/// Why an entry of the epoch log was refused. A refused entry leaves the cluster state unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The entry does not fit the current state, for example because it is late, early or a duplicate.
     #[error("{0}")]
     Order(String),
-    /// Another data directory has this node id.
+    /// The node id already belongs to a node with another data directory.
     #[error(
         "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
     )]
     IdTaken { node: NodeId },
-    /// Another process opened the same data directory later.
+    /// A newer process has opened the same data directory, so the process that asks for admission must stop.
     #[error("another process has opened the data directory of {node} since, so this process must stop")]
     Superseded { node: NodeId },
     /// The node left the cluster.
@@ -36,10 +36,10 @@ pub enum Refusal {
     RolledBack { node: NodeId },
     #[error("there is no member {node}; `mks node list` shows the members")]
     NodeUnknown { node: NodeId },
-    /// The configuration has changed since the plan was made.
+    /// The cluster's configuration has changed since the dry run that the operator saw.
     #[error("the plan was made in epoch {}, and now it is {}. Nothing was changed; look at a new plan", seen.0, now.0)]
     Stale {
-        /// The epoch of the plan.
+        /// The epoch in which the operator's dry run was made.
         seen: Epoch,
         /// The current epoch.
         now: Epoch,
@@ -59,7 +59,7 @@ pub enum Refusal {
          yours under a new version"
     )]
     PluginExists {
-        /// `name@version`.
+        /// The plugin's `name@version`.
         plugin: String,
         /// The content hash of the installed plugin.
         hash: ResolverHash,
@@ -67,15 +67,15 @@ pub enum Refusal {
     /// The plugin can't be removed, because keyspaces use it.
     #[error("{plugin} is the plugin of keyspace {}; alter it to another plugin first", keyspaces.join(", "))]
     PluginUsed {
-        /// `name@version`.
+        /// The plugin's `name@version`.
         plugin: String,
         /// Names of the keyspaces that use the plugin.
         keyspaces: Vec<String>,
     },
-    /// Not all members have the plugin.
+    /// Keyspaces can't use the plugin yet, because some members have not fetched it.
     #[error("{plugin} is not armed yet: {} must fetch, check and compile it first", listed(waits))]
     PluginNotArmed {
-        /// `name@version`.
+        /// The plugin's `name@version`.
         plugin: String,
         /// The members that do not have the plugin yet.
         waits: Vec<NodeId>,
@@ -83,15 +83,15 @@ pub enum Refusal {
     /// The plugin failed too often, and is stopped on all nodes.
     #[error("{plugin} is in quarantine: {reason}. `mks plugin alter {plugin} --release` lets it run again")]
     PluginQuarantined {
-        /// `name@version`.
+        /// The plugin's `name@version`.
         plugin: String,
         /// The failure that caused the quarantine.
         reason: String,
     },
-    /// The author of a change has lost the right to make it.
+    /// The author of an access control change lost the right to manage users before the change was applied.
     #[error("permission denied: the right `users` was revoked before this change. Nothing was changed")]
     Forbidden,
-    /// A keyspace of that name was dropped, and some members have not applied the drop.
+    /// The name can't be reused yet: it belonged to a dropped keyspace, and some members have not applied the drop.
     #[error(
         "the name {keyspace:?} can't be used again yet: {} may still serve the dropped keyspace, and writes through \
          them would be lost. Nothing was created. Start or reconnect these members, declare them dead, or choose \
@@ -100,13 +100,13 @@ pub enum Refusal {
     )]
     NameHeld {
         keyspace: String,
-        /// The members that have not applied the drop.
+        /// The members that have not yet applied the drop of the old keyspace.
         waits: Vec<NodeId>,
     },
 }
 
 impl Refusal {
-    /// The refusal for a `node` that claims an address of the member `other`.
+    /// The error for a `node` that tries to join with an address that the member `other` already has.
     #[must_use]
     pub fn address_taken(node: NodeId, address: &str, other: NodeId) -> Self {
         Self::Invalid(format!("{node} and {other} have the same address, {address}; give each node its own"))

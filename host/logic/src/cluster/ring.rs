@@ -20,9 +20,9 @@
 //! The exact solution is a minimum-cost flow (partition -> zone -> node), as in Garage. But 16,384 partitions and 1,000
 //! nodes make 16 million edges, so the solver uses the structure of the problem instead:
 //!
-//! - `share` computes the quota of each zone and node by water-filling: one level rises until all slots are used, and
-//!   each zone and node stops at its cap. Quotas are rounded by largest remainder. What a node already owns decides
-//!   first, so rounding alone never moves data.
+//! - `share` computes the quota of each zone and node by water-filling: the slots per unit of weight rise until all
+//!   slots are used, and each zone and node stops at its cap. Quotas are rounded by largest remainder. Nodes that
+//!   already own the extra slot are rounded up first, so rounding alone never moves data.
 //! - `place` chooses the owners. Without a previous ring, it assigns each partition greedily to the nodes with the
 //!   largest unfilled fraction of their quota. A zone or node that must be in every remaining partition goes first,
 //!   which keeps the rest solvable (the Gale-Ryser theorem for degrees that differ by one). With a previous ring, nodes
@@ -45,10 +45,10 @@ use serde::{Deserialize, Serialize};
 use share::Layout;
 
 /// Maximum number of owners per partition. With majority quorums, five owners tolerate two failures, and more copies in
-/// one cluster are unusual. Each further position would enlarge every node's ring by a fifth.
+/// one cluster are unusual. A sixth owner would enlarge the ring that every node stores by a fifth.
 pub const RING_WIDTH_MAX: u8 = 5;
 
-/// A ring has at most 2^14 partitions. Each of 1,000 nodes then owns about 80 slots, and the ring stays under 1 MiB.
+/// A ring has at most 2^14 partitions. Each of 1,000 nodes then owns about 80 of them, and the ring stays under 1 MiB.
 pub const PARTITION_BITS_MAX: u8 = 14;
 
 /// Maximum number of nodes in a ring.
@@ -61,7 +61,7 @@ pub const WEIGHT_MAX: u32 = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate<'a> {
     pub node: NodeId,
-    /// Failure domain. Empty: the node is its own zone.
+    /// The node's failure domain. If empty, the node forms a zone of its own.
     pub zone: &'a str,
     /// Share of the data relative to the other nodes, from 1 to [`WEIGHT_MAX`].
     pub weight: u32,
@@ -87,50 +87,46 @@ pub struct Move {
 /// Why a ring can't be computed, or fails verification.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RingError {
-    /// The number of partition bits is out of range.
     #[error("a ring has 2^1 to 2^{PARTITION_BITS_MAX} partitions, not 2^{0}")]
     Partitions(u8),
-    /// The width is zero, or exceeds the number of nodes or [`RING_WIDTH_MAX`].
+    /// The number of owners per partition is zero, or exceeds the number of nodes or [`RING_WIDTH_MAX`].
     #[error(
         "a ring of {members} nodes has 1 to {} owners per partition, not {width}",
         (*.members).min(usize::from(RING_WIDTH_MAX))
     )]
     Width { width: u8, members: usize },
-    /// Too many nodes.
     #[error("a ring has at most {CANDIDATES_MAX} nodes, not {0}")]
     Members(usize),
-    /// A node's weight is out of range.
     #[error("the weight of {node} is {weight}; it must be 1 to {WEIGHT_MAX} (100 is usual)")]
     Weight { node: NodeId, weight: u32 },
-    /// A node is listed twice.
     #[error("{0} is listed twice")]
     Twice(NodeId),
     /// The previous ring has another number of partitions. That number is fixed at bootstrap.
     #[error("the ring has {previous} partitions, which can't change to {next}")]
     Resized { previous: usize, next: usize },
-    /// The number of slots does not match the ring's partitions and width.
+    /// The ring does not have exactly `width` owners for each partition.
     #[error("the ring has {slots} slots where {expected} were expected")]
     Shape {
         slots: usize,
-        /// Partitions times width.
+        /// The number of partitions times the number of owners per partition.
         expected: usize,
     },
-    /// An owner is not a member.
+    /// The ring assigns a partition to a node that is not a member.
     #[error("{partition} is assigned to {node}, which is not a member")]
     NotMember { partition: PartitionId, node: NodeId },
-    /// A partition has one owner twice.
+    /// The ring lists a node twice among the owners of one partition.
     #[error("{partition} is assigned to {node} twice")]
     Repeated { partition: PartitionId, node: NodeId },
     /// The owners of a partition are not spread over as many zones as possible.
     #[error("the owners of {0} are in fewer zones than they could")]
     TooFewZones(PartitionId),
-    /// A node owns more than its weight allows.
+    /// A node owns more partitions than its weight allows.
     #[error("{node} owns {slots} slots, its weight allows {allowed}")]
     Unbalanced {
         node: NodeId,
-        /// Number of slots that the node owns.
+        /// Number of partitions that the node owns.
         slots: u64,
-        /// Maximum number of slots for the node's weight.
+        /// Maximum number of partitions that the node's weight allows.
         allowed: u64,
     },
 }
@@ -138,8 +134,8 @@ pub enum RingError {
 impl Ring {
     /// Computes a ring of 2^`partition_bits` partitions with `width` owners each.
     ///
-    /// `previous` is the ring in force, if any; as few slots as possible change their owner. The result is
-    /// deterministic, does not depend on the order of `members`, and passes [`Ring::verify`].
+    /// `previous` is the ring in force, if any; as few partition copies as possible move. The result is deterministic,
+    /// does not depend on the order of `members`, and passes [`Ring::verify`].
     ///
     /// # Errors
     /// [`RingError`] if the arguments are inconsistent or exceed a limit.
@@ -152,8 +148,8 @@ impl Ring {
         Self::solve_near(partition_bits, width, members, previous, &BTreeMap::new())
     }
 
-    /// Like [`Ring::solve`], but prefers `leftovers` as new owners of a partition. These former owners may still have
-    /// its data, and so need not fetch all of it.
+    /// Like [`Ring::solve`], but prefers to give a partition to its former owners, listed in `leftovers`. They may
+    /// still have its data, and so need not fetch all of it.
     ///
     /// # Errors
     /// [`RingError`] if the arguments are inconsistent or exceed a limit.
@@ -209,7 +205,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The first `n` owners of a partition. Fewer if the ring is narrower; none if the partition does not exist.
+    /// The first `n` owners of a partition, or all if it has fewer. Empty if the partition does not exist.
     #[must_use]
     pub fn owners(&self, partition: PartitionId, n: u8) -> &[NodeId] {
         let width = usize::from(self.width);
@@ -241,7 +237,7 @@ impl Ring {
     }
 
     /// Combines two rings: partitions for which `stays` is true keep their owners, and the others take those of `next`.
-    /// The result has the smaller width.
+    /// If the rings differ in owners per partition, the result has the smaller number.
     #[must_use]
     pub fn blend(&self, next: &Self, stays: impl Fn(PartitionId) -> bool) -> Self {
         let width = self.width.min(next.width);

@@ -1,4 +1,4 @@
-//! Changes of users, roles and tokens. Each one is a difference, so concurrent changes never undo a revocation.
+//! Changes to users, roles and tokens. Each change is a delta, so a concurrent change never undoes a revocation.
 
 use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
@@ -15,19 +15,17 @@ const ROLES_MAX: usize = 256;
 const GRANTS_MAX: usize = 64;
 const TOKENS_MAX: usize = 2_048;
 const REVOKED_MAX: usize = 4_096;
-/// Size limit of users, roles and tokens together. It is small because a node writes the whole state after each entry.
+/// Size limit of all users, roles and tokens. It is small, as a node rewrites its cluster state after each log entry.
 const BYTES_MAX: usize = 256 << 10;
 
-/// One change of [`Access`].
+/// One change to users, roles, tokens or other access control settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AccessChange {
     /// The first change of a cluster that starts with users: adds the user [`ADMIN`], and enforces rights.
     Initialize,
-    /// Sets the mode.
+    /// Turns access control on or off, or puts it in trial mode.
     Mode(Mode),
-    /// Adds a user.
     AddUser(UserChange),
-    /// Changes a user.
     AlterUser(UserChange),
     /// Removes a user and its tokens.
     RemoveUser(String),
@@ -51,22 +49,23 @@ pub enum AccessChange {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct UserChange {
     pub name: String,
-    /// The hash of a new password; `Some(None)` removes the password. Both end all logins.
+    /// The hash of a new password, or `Some(None)` to remove the password. Either invalidates the user's logins.
     pub password: Option<Option<String>>,
     /// Roles that the user gets.
     pub add_roles: BTreeSet<String>,
     /// Roles that the user loses.
     pub remove_roles: BTreeSet<String>,
-    /// Disabling a user also ends all logins.
+    /// Disables or enables the user. Disabling also invalidates the user's logins.
     pub disabled: Option<bool>,
-    /// New limit per node. Zero removes the limit.
+    /// The user's new limit on operations per second and node. Zero removes the limit.
     pub operations_per_second: Option<u64>,
-    /// New limit per node. Zero removes the limit.
+    /// The user's new limit on bytes per second and node. Zero removes the limit.
     pub bytes_per_second: Option<u64>,
 }
 
 impl State {
-    /// The author's right is checked here, in log order: the node that proposed the change may have been behind.
+    /// Applies an access control change. The author's right is checked here, in log order, because the proposing node
+    /// may have had an outdated state.
     pub(in crate::cluster) fn change_access(
         &mut self,
         author: &Credential,
@@ -228,7 +227,7 @@ fn listed<T: fmt::Display>(items: &BTreeSet<T>) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// The text for the history and the audit log. It contains no password or token hashes.
+/// Describes an access control change for `mks epoch` and the audit log, without password or token hashes.
 impl fmt::Display for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

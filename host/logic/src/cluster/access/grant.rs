@@ -7,29 +7,28 @@ use core::fmt;
 use core::str::FromStr;
 use serde::{Deserialize, Serialize};
 
-/// A kind of permission. The first three apply to keyspaces, the others to the cluster.
+/// A kind of permission. `Read`, `Write` and `Admin` apply to keyspaces, and the other rights to the whole cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Right {
-    /// Get, view, range, scan and watch.
+    /// The right to read, scan and watch keys, and to query data types.
     Read,
-    /// Put, delete and apply.
+    /// The right to put and delete keys, and to run operations of data types.
     Write,
-    /// Create, alter and drop the keyspace.
+    /// The right to create, alter and drop a keyspace.
     Admin,
-    /// See status, history and metrics.
+    /// The right to see the cluster's status, history and metrics.
     Observe,
-    /// Change members, repair and scrub. Includes `Observe`.
+    /// The right to change the membership, and to start repairs and scrubs. Includes `Observe`.
     Operate,
-    /// Install, alter and remove plugins. Includes `Observe`.
+    /// The right to install, alter and remove plugins. Includes `Observe`.
     Plugins,
-    /// Read all keyspaces.
+    /// The right to read all keyspaces.
     Backup,
-    /// Change users, roles, tokens and the mode, and revoke certificates.
+    /// The right to change users, roles and tokens, to turn access control on or off, and to revoke certificates.
     Users,
 }
 
 impl Right {
-    /// All rights.
     pub const ALL: [Self; 8] =
         [Self::Read, Self::Write, Self::Admin, Self::Observe, Self::Operate, Self::Plugins, Self::Backup, Self::Users];
 
@@ -55,11 +54,11 @@ impl Right {
     }
 }
 
-/// A right, and where it applies.
+/// A right with the keyspaces to which it applies, such as `read:orders`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Grant {
     pub(super) right: Right,
-    /// The keyspaces that the grant covers ([`matches_pattern`]). Rights on the cluster have `*`.
+    /// A pattern for the keyspaces that the grant covers ([`matches_pattern`]). It is `*` for a cluster-wide right.
     pub(super) pattern: String,
 }
 

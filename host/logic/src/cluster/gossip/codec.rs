@@ -1,4 +1,4 @@
-//! The wire format of foca's datagrams. It uses varints, so that a whole member list with typical ids fits one
+//! The wire format of gossip datagrams. It uses varints, so that a whole member list with typical ids fits one
 //! datagram.
 //!
 //! The version byte of the signed envelope around a datagram is also the version of this format.
@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, State};
 
-/// The identity of a member in foca.
+/// The identity of a member in the SWIM library (foca).
 ///
-/// Only the epoch log grants incarnations. A live node that was declared down increments `renewal` instead, and rejoins
-/// at once with the same incarnation.
+/// Only the epoch log grants incarnations. So a live node that was declared down increments its rejoin counter,
+/// `renewal`, and rejoins at once with the same incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -19,7 +19,8 @@ pub(super) struct Identity {
     pub(super) renewal: u32,
 }
 
-/// Maximum number of rejoins within one incarnation. No correct node comes near it, so higher values are rejected.
+/// Maximum number of times that a node rejoins gossip without a restart. No correct node comes near it, so higher
+/// counts are rejected.
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
@@ -100,7 +101,7 @@ fn read_updates(data: &mut &[u8]) -> Result<Vec<Member<Identity>>, WireError> {
     Ok(updates)
 }
 
-/// The codec that foca calls.
+/// The codec with which the SWIM library (foca) encodes and decodes its messages.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wire;
 
@@ -124,7 +125,7 @@ impl foca::Codec<Identity> for Wire {
     }
 }
 
-/// The tag bytes of foca's message kinds.
+/// The tag byte of each kind of SWIM message.
 mod kind {
     pub(super) const PING: u8 = 1;
     pub(super) const ACK: u8 = 2;
@@ -136,18 +137,20 @@ mod kind {
     pub(super) const FEED: u8 = 8;
     pub(super) const GOSSIP: u8 = 9;
     pub(super) const TURN_UNDEAD: u8 = 10;
-    /// Used only in errors: this format neither encodes nor decodes foca's `Broadcast`.
+    /// The tag of custom broadcast messages. This codec rejects them, so the tag appears only in errors.
     pub(super) const BROADCAST: u8 = 11;
 }
 
-/// A staging buffer for one header or member. An item that does not fit must leave foca's buffer unchanged.
+/// A staging buffer for one encoded header or member update. If the item does not fit in the datagram, the datagram
+/// must stay unchanged.
 struct Item {
     bytes: [u8; Self::BYTES_MAX],
     len: usize,
 }
 
 impl Item {
-    /// A header is the longest item: three identities of at most 25 bytes and a few small fields.
+    /// The size limit of an encoded item. The longest item is a header: three identities of at most 25 bytes each, and
+    /// a few small fields.
     const BYTES_MAX: usize = 96;
 
     const fn new() -> Self {
@@ -337,7 +340,7 @@ mod tests {
             datagram.write(&mut bytes).unwrap();
             let header_only = Datagram { updates: None, ..datagram.clone() };
             match Datagram::read(&bytes[..cut.index(bytes.len())]) {
-                // A cut exactly after the header leaves a valid datagram without updates.
+                // A datagram that is truncated exactly after its header is valid, and has no updates.
                 Ok(read) => prop_assert_eq!(read, header_only),
                 Err(error) => prop_assert_eq!(error, WireError::Truncated),
             }

@@ -94,7 +94,7 @@ impl Net {
         Now { mono_us: self.now, wall_ms: 0 }
     }
 
-    /// The network's own random number generator (SplitMix64).
+    /// Returns the next random number of the simulated network (SplitMix64).
     fn draw(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.random;
@@ -248,7 +248,7 @@ fn no_node_is_declared_down_after_a_short_pause() {
     }
 }
 
-/// A node that resumes after a pause has only outdated information about the others. It must not declare them dead.
+/// A node that resumes after a pause has outdated information about the other nodes, and must not declare them dead.
 #[test]
 fn a_node_that_was_paused_declares_no_other_node_down() {
     for seed in 0..20 {
@@ -305,7 +305,7 @@ fn datagrams_of_the_old_incarnation_are_dropped_after_a_restart() {
     net.dead.insert(NodeId(2));
     net.run_until(NOTICED_WITHIN, "n2 is seen as dead", Net::is_true_view);
     net.open(NodeId(2));
-    // The nodes apply the epoch log one after the other.
+    // The nodes learn the new member list at different times.
     for id in [2, 1, 3] {
         net.publish_to(NodeId(id));
         net.run(200 * MS);
@@ -484,7 +484,7 @@ fn updates_about_non_members_and_other_incarnations_are_ignored() {
     assert_eq!(node.datagram(now, NodeId(1), one, &stranger, &mut Vec::new()), Err(Dropped::Stranger));
 }
 
-/// Whatever renewal one member wrongly has for another, the affected member must be able to refute it.
+/// A member must be able to refute a report that it is down, even if the report has a false rejoin counter.
 #[test]
 fn a_node_recovers_from_a_down_update_with_a_false_renewal() {
     for renewal in [1, 1_000, RENEWALS_MAX - 1] {
@@ -523,7 +523,7 @@ fn invalid_settings_are_clamped_to_workable_values() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Corrupt datagrams from a member cause no panic, and the view recovers when they stop.
+    /// Corrupt datagrams from a member cause no panic. Once they stop, all nodes again see each other as alive.
     #[test]
     fn garbage_from_a_member_does_no_lasting_harm(
         seed in 0u64..8,
@@ -546,7 +546,7 @@ proptest! {
         net.run_until(10 * SECOND, "the view is correct again", Net::is_true_view);
     }
 
-    /// Without validation, two forged datagrams would make foca declare a whole cluster dead.
+    /// Without validation, two forged datagrams would make the SWIM library declare a whole cluster dead.
     #[test]
     fn a_datagram_from_a_non_member_changes_nothing(node in 4u64.., incarnation: u64, renewal: u32) {
         let mut net = Net::new(3, 1);

@@ -1,7 +1,7 @@
 //! A single ordered queue for all gossip timers.
 //!
-//! foca must get its timers in order, even if the process runs late. Timers that run as separate tasks break its probe
-//! cycle under load. Each kind of timer has one slot, or one per member, so the member list bounds the queue.
+//! The SWIM library (foca) must get its timers in order, even if the process runs late. Timers that run as separate
+//! tasks break its probe cycle under load. The queue holds one timer of each kind, or one per member, so it is bounded.
 
 use super::codec::Identity;
 use crate::model::id::NodeId;
@@ -9,16 +9,16 @@ use crate::model::time::MonoUs;
 use alloc::collections::BTreeMap;
 use foca::Timer;
 
-/// The action of a timer.
+/// What a gossip timer does when it fires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Due {
-    /// A timer that foca has set.
+    /// A timer that the SWIM library (foca) has set.
     Swim(Timer<Identity>),
-    /// Send announces to the members that seem dead.
+    /// Try to contact the members that seem dead.
     Announce,
 }
 
-/// The key of a timer. Timers with equal deadlines fire in the order of these variants, as foca requires.
+/// The kind of a gossip timer. Timers with equal deadlines fire in the order of these variants, as SWIM probing needs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Slot {
     Indirect,
@@ -55,8 +55,8 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Schedules `due` for the time `at`, and replaces the timer in its slot. foca sets a timer again only when the
-    /// earlier one is obsolete.
+    /// Schedules a gossip timer for the time `at`, and replaces any pending timer of the same kind. The SWIM library
+    /// sets a timer again only when the pending one is obsolete.
     ///
     /// An identical timer keeps its earlier deadline. Otherwise each failed probe would extend a member's suspicion.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {

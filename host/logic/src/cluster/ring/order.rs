@@ -1,4 +1,4 @@
-//! Orders the owners within each partition, so that every position is balanced.
+//! Orders each partition's list of owners, so that every node gets a fair share of first places, second places, etc.
 
 use super::Ring;
 use super::share::Layout;
@@ -6,7 +6,8 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Sorts `row` so that a zone's second owner comes after the first owner of every zone, and so on. `key` breaks ties.
+/// Sorts a partition's owners so that they alternate between zones: one owner from each zone, then a second one from
+/// each zone, and so on. `key` breaks ties.
 pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64) {
     row.sort_by_key(|&node| (key(node), node));
     let mut ranked: Vec<(usize, u32)> = (0..row.len()).map(|i| (layout.rank(row, i), row[i])).collect();
@@ -16,8 +17,8 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
     }
 }
 
-/// The quota of each node for each position, indexed by `node * width + position`. `quotas` has the total of each node,
-/// and `column` the current counts.
+/// How often each node should be at each position of the owner lists, indexed by `node * width + position`. `quotas`
+/// has each node's total over all positions, and `column` the current counts per position.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -37,8 +38,8 @@ pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> 
     out
 }
 
-/// Orders the owners of each partition so that every position, and so every prefix, is balanced as well as the owner
-/// sets allow. With a previous ring, few partitions change their order.
+/// Reorders each partition's owners so that the first N owners are as balanced across nodes as possible, for every N.
+/// With a previous ring, few partitions change their order.
 pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32]) {
     let width = layout.width;
     let mut column = vec![0u64; layout.nodes.len() * width];
@@ -53,12 +54,12 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// One position of all partitions. Later positions are final, and earlier positions can still be swapped.
+/// The state for balancing one position of all owner lists. Later positions are final, and earlier ones can be swapped.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
-    /// For each node, the partitions in which it has this position.
+    /// For each node, the partitions whose owner list has that node at the position being balanced.
     held: Vec<Vec<u32>>,
     quotas: Vec<u64>,
 }
@@ -77,15 +78,16 @@ impl<'a> Column<'a> {
         self.held[node as usize].len() as u64
     }
 
-    /// Swaps owners along shortest augmenting paths, from nodes above their quota for this position to nodes below it.
+    /// Balances one position of the owner lists: swaps owners along shortest augmenting paths, from nodes that have the
+    /// position too often to nodes that have it too rarely.
     fn balance(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
             while self.load(node) > self.quotas[node as usize] && self.augment(node) {}
         }
     }
 
-    /// Frees `start` of this position in one partition, by a path of swaps that ends at a node below its quota. Returns
-    /// `false` if there is no such path.
+    /// Reduces by one how often the node `start` has the position being balanced. It uses a chain of swaps that ends at
+    /// a node below its quota, and returns `false` if there is no such chain.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -113,8 +115,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The earlier owners of partition `p` that can swap with the owner at this position. They have the same zone or
-    /// the same rank within their zone, so every prefix stays spread.
+    /// The owners of partition `p` that can swap into the position being balanced. They come earlier in the list, and
+    /// the swap keeps the first N owners spread over zones, for every N.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -125,8 +127,7 @@ impl<'a> Column<'a> {
             .map(move |i| row[i])
     }
 
-    /// Swaps `node` into this position of partition `p`. `from`, which had the position, takes the old position of
-    /// `node`.
+    /// Swaps two owners in the list of partition `p`: `node` takes the position being balanced, which `from` had.
     fn swap(&mut self, p: u32, node: u32, from: u32) {
         let start = p as usize * self.layout.width;
         let row = &mut self.table[start..start + self.layout.width];

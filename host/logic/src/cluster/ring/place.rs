@@ -8,11 +8,11 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-/// Marks a slot that has no owner yet.
+/// Marks a position in a partition's owner list (a slot) that has no owner yet.
 pub(super) const OPEN: u32 = u32::MAX;
 
-/// Maximum number of placement checks in one solve, which takes a few seconds. Beyond it, the search for augmenting
-/// paths gives up. The ring is then assigned from scratch, which is valid but moves more data.
+/// Maximum number of placement checks for one ring, which take a few seconds. Beyond this limit, the search for
+/// augmenting paths gives up. The ring is then assigned from scratch, which is valid but moves more data.
 const PATH_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.
@@ -25,8 +25,8 @@ pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftov
 
 /// Assigns all partitions from scratch.
 ///
-/// Invariant: no remaining quota of a zone or node exceeds the remaining partitions. One that reaches this bound must
-/// be in every remaining partition, and is chosen first. So the greedy choice never gets stuck.
+/// Invariant: no zone or node needs more partitions for its quota than remain to be assigned. A zone or node that needs
+/// all remaining partitions is chosen first, so the greedy choice never gets stuck.
 fn assign_fresh(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
@@ -93,7 +93,7 @@ fn first<T: Ord>(items: &mut [T], count: usize) {
     items[..count].sort_unstable();
 }
 
-/// Rebalances `previous` with as few moves as possible. `None` if augmenting paths could not meet all quotas.
+/// Rebalances the previous ring with as few moves as possible. `None` if it fails to give each node its fair share.
 fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
     let mut state = Rebalance::new(layout, previous, leftovers);
     state.fill_open();
@@ -113,24 +113,24 @@ fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<
     })
 }
 
-/// The working state of a rebalancing: a slot table that may still have open slots and unmet quotas.
+/// The working state while a ring is rebalanced. Partitions may still lack owners, and nodes may be off their quota.
 struct Rebalance<'a> {
     layout: &'a Layout,
     spread: Spread,
-    /// The node index in each of the `partitions * width` slots, or [`OPEN`].
+    /// The owner lists of all partitions, concatenated. Each element is a node index, or [`OPEN`] if unassigned.
     table: Vec<u32>,
-    /// The slots of the previous ring, whose owners have the data now.
+    /// The owner lists of the previous ring. These owners have the data now.
     before: Vec<u32>,
     /// Former owners that may still have a partition's data, as (partition, node).
     leftovers: BTreeSet<(usize, u32)>,
-    /// The slots that each node owns.
+    /// For each node, the partition copies that it owns, as indices into the concatenated owner lists.
     held: Vec<Vec<u32>>,
-    /// The number of slots that each node should own.
+    /// The number of partitions that each node should own.
     quotas: Vec<u64>,
-    /// The number of slots per node and position, indexed by `node * width + position`. `column_quotas` is the target.
+    /// How often each node is at each position of the owner lists, indexed by `node * width + position`.
     column: Vec<u64>,
     column_quotas: Vec<u64>,
-    /// Nodes that are below their quota.
+    /// Nodes that own fewer partitions than they should.
     under: Vec<u32>,
     checks: u64,
 }
@@ -174,7 +174,7 @@ impl<'a> Rebalance<'a> {
         self.quotas[node as usize]
     }
 
-    /// Assigns `slot` to `node`, and takes it from its current owner.
+    /// Moves the partition copy `slot` from its current owner to `node`.
     fn give(&mut self, slot: u32, node: u32) {
         let position = slot as usize % self.layout.width;
         let from = core::mem::replace(&mut self.table[slot as usize], node);
@@ -192,7 +192,7 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether `node` can replace the owner of `slot` without owning the partition twice or violating the zone spread.
+    /// Whether `node` can take the partition copy `slot`, without owning the partition twice or crowding one zone.
     fn may_take(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -218,8 +218,8 @@ impl<'a> Rebalance<'a> {
         open > needed
     }
 
-    /// Whether every prefix of the owner list stays spread over zones with `node` in `slot`, so that no reordering is
-    /// needed.
+    /// Whether a partition's first N owners stay spread over zones, for every N, if `node` takes the position `slot`.
+    /// The owner list then needs no reordering.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -228,8 +228,8 @@ impl<'a> Rebalance<'a> {
         (0..row.len()).is_sorted_by_key(|i| self.layout.rank(&row, i))
     }
 
-    /// Picks a node below its quota for `slot`. Prefers a node that already has the partition's data, and then the
-    /// largest unfilled fraction of the quota.
+    /// Picks a new owner for the partition copy `slot` among the nodes below their quota. Prefers a node that already
+    /// has the data, and then the node with the largest unfilled fraction of its quota.
     fn taker(&mut self, slot: u32, by_column: bool) -> Option<u32> {
         let width = self.layout.width;
         let (p, position) = (slot as usize / width, slot as usize % width);
@@ -246,8 +246,8 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Fills the open slots: first with nodes that are below their quota for this position, then with any node below
-    /// quota.
+    /// Assigns the partition copies that have no owner to nodes below their quota. It first tries nodes that also need
+    /// more of that position in the owner lists.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -262,7 +262,7 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Moves slots from nodes above their quota to nodes below it.
+    /// Moves partition copies from nodes that own too many to nodes that own too few.
     fn unload(&mut self, by_column: bool) {
         let width = self.layout.width;
         for node in 0..self.layout.nodes.len() as u32 {
@@ -270,7 +270,7 @@ impl<'a> Rebalance<'a> {
                 continue;
             }
             let mut slots = self.held[node as usize].clone();
-            // Give away first the partitions whose data a node below its quota still has.
+            // Give away first the partitions whose data is still on an underloaded node, which saves a transfer.
             let is_new = |slot: u32| {
                 let partition = slot as usize / width;
                 !self.under.iter().any(|&under| self.leftovers.contains(&(partition, under)))
@@ -291,7 +291,8 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Moves the remaining slots along augmenting paths. Returns whether all slots are filled and all quotas are met.
+    /// Completes the rebalancing with chains of moves (augmenting paths). Returns whether every partition has all its
+    /// owners and every node meets its quota.
     fn augment_all(&mut self) -> bool {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         loop {
@@ -306,11 +307,12 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Finds and applies the cheapest augmenting path. `None` if there is no path, or the search exceeded its limit.
+    /// Finds and applies the cheapest chain of partition moves (an augmenting path). `None` if there is no path, or the
+    /// search exceeded its limit.
     ///
-    /// A path starts at an open slot or a node above its quota, and ends at a node below its quota. Each node on it
-    /// takes a slot from its predecessor. A step costs 1 if it causes an additional fetch. Slots that move anyway, and
-    /// nodes that still have the data, cost 0. So this is a 0-1 breadth-first search.
+    /// A path starts at an unassigned partition copy or an overloaded node, and ends at an underloaded node. Each node
+    /// on the path takes one copy from its predecessor. A step costs 1 if it causes an additional data transfer, and 0
+    /// otherwise. So this is a 0-1 breadth-first search.
     fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
         let mut search = Search::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
@@ -343,9 +345,9 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Moves more slots along the nodes of a cheapest path, while every step finds a slot at the same cost.
+    /// Moves more partition copies along the nodes of the cheapest augmenting path, as long as the cost stays the same.
     ///
-    /// The path stays the cheapest, because augmenting never makes another path cheaper. A new search for each slot
+    /// The path stays the cheapest, because augmenting never makes another path cheaper. A new search for each copy
     /// would be too slow when thousands of partitions move.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
@@ -372,13 +374,14 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether giving `slot` to `node` causes a fetch that the slot's current owner does not need.
+    /// Whether giving the partition copy `slot` to `node` adds a data transfer, compared with the current assignment.
     fn costs(&self, slot: u32, node: u32) -> bool {
         let giver = self.table[slot as usize];
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// Relaxes the search edges of `slot`: queues each node that can take it at a lower cost than found before.
+    /// One relaxation step of the path search: queues each node that can take the partition copy `slot` at a cost below
+    /// that node's best known cost.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -393,14 +396,15 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether `node` has the data of the slot's partition, as an owner in the previous ring or as a leftover.
+    /// Whether `node` already has the data of the partition that `slot` belongs to, as a current or former owner.
     fn had(&self, slot: u32, node: u32) -> bool {
         let partition = slot as usize / self.layout.width;
         let start = partition * self.layout.width;
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the path to `node` already changes the slot's partition. A path may change each partition only once.
+    /// Whether the augmenting path to `node` already moves the partition of `slot`. A path may move each partition
+    /// once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -413,15 +417,15 @@ impl<'a> Rebalance<'a> {
     }
 }
 
-/// A 0-1 breadth-first search over nodes.
+/// A 0-1 breadth-first search for the cheapest chain of partition moves that ends at an underloaded node.
 struct Search {
     /// The cost of the cheapest known path to each node.
     cost: Vec<u32>,
-    /// The slot that each node takes in the last step of its cheapest path.
+    /// The partition copy that each node receives in the last step of the cheapest path to that node.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
-    /// The node below its quota that has the cheapest path so far.
+    /// The underloaded node to which the search has found the cheapest path so far.
     found: Option<u32>,
 }
 
@@ -446,7 +450,7 @@ impl Search {
         }
     }
 
-    /// The cheapest node that was not expanded yet.
+    /// Returns the node with the lowest path cost that the search has not expanded yet.
     fn next(&mut self) -> Option<u32> {
         while let Some((_, node)) = self.queue.pop_front() {
             if !core::mem::replace(&mut self.done[node as usize], true) {
@@ -457,14 +461,14 @@ impl Search {
     }
 }
 
-/// One step of an augmenting path: the giver (or [`OPEN`]), the taker, and whether the step causes an additional fetch.
+/// One move in an augmenting path: the old owner (or [`OPEN`]), the new owner, and whether it adds a data transfer.
 struct Step {
     from: u32,
     to: u32,
     costs: bool,
 }
 
-/// Opens the slots whose owners violate the zone spread after a change of zones or of the width.
+/// Unassigns owners whose zone has too many copies of a partition, after a change of zones or of owners per partition.
 fn open_crowded_slots(layout: &Layout, spread: &Spread, table: &mut [u32]) {
     for row in table.chunks_mut(layout.width) {
         loop {

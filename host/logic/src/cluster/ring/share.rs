@@ -1,4 +1,4 @@
-//! Computes the quota of each zone and node by water-filling, and rounds it to whole slots.
+//! Computes how many partition copies (slots) each zone and node should own, by water-filling and rounding.
 
 use super::{CANDIDATES_MAX, Candidate, PARTITION_BITS_MAX, RING_WIDTH_MAX, RingError, WEIGHT_MAX};
 use crate::model::id::NodeId;
@@ -7,14 +7,15 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Fractional bits of a fixed-point share. Integer arithmetic gives the same result on every node.
+/// Fractional bits of a node's fixed-point share of the partitions. Integers give the same result on every node.
 const SHARE_BITS: u32 = 32;
-/// A fraction of a share below this value is a rounding error of the level search, and is ignored.
+/// A share's fixed-point fraction below this value is ignored, as a rounding error of the water-filling search.
 const SHARE_NOISE: u64 = 1 << 12;
-/// Fractional bits of a level (slots per unit of weight). Levels need more bits, as they are multiplied by weights.
+/// Fractional bits of the water-filling level (partitions per unit of weight). Multiplying the level by a weight
+/// magnifies its error, so it has more bits than a share.
 const LEVEL_BITS: u32 = 48;
 
-/// The solver's input: the candidates sorted by node id, with their zones and weights.
+/// The input of the ring computation: the nodes sorted by id, with their zones and weights.
 #[derive(Debug)]
 pub(super) struct Layout {
     /// Number of partitions.
@@ -33,26 +34,26 @@ pub(super) struct Layout {
 /// The minimum and maximum number of owners per zone, for one partition or a prefix of its owner list.
 #[derive(Debug)]
 pub(super) struct Spread {
-    /// Minimum per zone. Above zero only if there are fewer zones than owners.
+    /// The minimum number of owners in each zone. Above zero only if there are fewer zones than owners.
     pub(super) low: Vec<u8>,
-    /// Maximum per zone. One if there are at least as many zones as owners.
+    /// The maximum number of owners in each zone. One if there are at least as many zones as owners.
     pub(super) high: Vec<u8>,
-    /// Owners beyond the sum of `low`.
+    /// The number of a partition's owners that remain to be placed once each zone has its minimum.
     pub(super) extra: usize,
 }
 
-/// Shares as fixed-point numbers of slots.
+/// The exact number of partition copies that each zone and each node should own, in fixed point.
 struct Shares {
     zones: Vec<u64>,
     nodes: Vec<u64>,
 }
 
-/// The input of [`apportion`] for one zone or node.
+/// One zone's or node's fractional share of the partition copies, which [`apportion`] rounds to a whole number.
 struct Part {
     share: u64,
-    /// Upper limit, in slots.
+    /// The most partition copies that the zone or node may own.
     max: u64,
-    /// Number of slots that the zone or node owns already.
+    /// Number of partition copies that the zone or node owns already.
     kept: u64,
 }
 
@@ -101,7 +102,7 @@ impl Layout {
         self.zone_of[node as usize] as usize
     }
 
-    /// The zone limits for the first `prefix` owners, using the smallest cap per zone that fits all of them.
+    /// How many of a partition's first `prefix` owners each zone must and may have, for the most even spread.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
         let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
@@ -109,9 +110,10 @@ impl Layout {
         Spread { low: count(cap - 1), high: count(cap), extra: prefix - capacity(cap - 1) }
     }
 
-    /// Whether the owners in `row` satisfy `spread`, and every prefix of `row` is spread over zones too.
+    /// Whether a partition's owners (`row`) meet the per-zone limits, and the first N are spread over zones for every
+    /// N.
     ///
-    /// The prefixes are spread if a zone's second owner comes after the first owner of every zone, and so on.
+    /// The second condition holds if a zone's second owner comes after the first owner of every zone, and so on.
     pub(super) fn is_spread(&self, row: &[u32], spread: &Spread) -> bool {
         let count = |zone: usize| row.iter().filter(|&&node| self.zone(node) == zone).count();
         (0..row.len()).is_sorted_by_key(|i| self.rank(row, i))
@@ -120,12 +122,13 @@ impl Layout {
                 || spread.low.iter().enumerate().all(|(zone, &low)| count(zone) >= usize::from(low)))
     }
 
-    /// How many owners of the same zone come before position `i`.
+    /// How many owners before position `i` of a partition's owner list are in the same zone as the owner at `i`.
     pub(super) fn rank(&self, row: &[u32], i: usize) -> usize {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
 
-    /// The most slots that a valid ring may give each node: its share rounded up, or 5 % above it if that is more.
+    /// The most partitions that a valid ring may give each node: the larger of its fair share rounded up, and 105 % of
+    /// it.
     pub(super) fn allowed(&self) -> impl Iterator<Item = u64> {
         self.shares(self.width).nodes.into_iter().map(|share| {
             let up = (share.saturating_sub(SHARE_NOISE) >> SHARE_BITS) + 1;
@@ -133,10 +136,10 @@ impl Layout {
         })
     }
 
-    /// The number of slots that each node should own among the first `prefix` owners of all partitions.
+    /// The number of partitions in which each node should be among the first `prefix` owners.
     ///
-    /// `kept` is the number of these slots that each node owns already; it decides which nodes are rounded up. `max` is
-    /// each node's quota for a longer prefix, if that is known.
+    /// `kept` has each node's current count, which decides which nodes are rounded up. `max` limits each node to its
+    /// quota for a longer prefix, if that is known.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -170,8 +173,8 @@ impl Layout {
         quotas
     }
 
-    /// The exact shares of the first `prefix` owners, by water-filling. All zones have one level, except that a zone at
-    /// its bound gets its own.
+    /// Computes each zone's and node's unrounded share of the partitions for N = `prefix`, by water-filling. Shares are
+    /// proportional to weights, except in a zone that is at its minimum or maximum.
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -203,13 +206,14 @@ impl Layout {
     }
 }
 
-/// The share of a node with `weight` at `level`, limited to `cap`.
+/// A node's share of the partitions: its `weight` times the water-filling `level`, but at most `cap`.
 fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     let share = (level * u128::from(weight)) >> (LEVEL_BITS - SHARE_BITS);
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// Binary search for the lowest level that satisfies `enough`. At the highest level, every node is at its cap.
+/// Binary search for the lowest water-filling level (partitions per unit of weight) that satisfies `enough`. At the
+/// highest level, every node's share is `cap`.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {
@@ -219,10 +223,11 @@ fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     low
 }
 
-/// Rounds shares to whole slots that add up to `total` (largest remainder method).
+/// Rounds the fractional shares of zones or nodes to whole partition copies that add up to `total` (largest remainder).
 ///
-/// Each share is rounded down first. The remaining slots go to parts that already own more than that, and then by the
-/// size of the fraction. If a maximum leaves slots over, they go to any part with free capacity.
+/// Each share is rounded down first. Zones or nodes that already own more than their rounded-down share get the
+/// remaining copies first. Next come those with the largest fraction. Copies that are still left go to any zone or node
+/// below its maximum.
 fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     let whole = |part: &Part| (part.share + SHARE_NOISE) >> SHARE_BITS;
     let fraction = |part: &Part| (part.share + SHARE_NOISE) & ((1 << SHARE_BITS) - 1);
@@ -253,14 +258,14 @@ fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     slots
 }
 
-/// A deterministic pseudo-random number. It breaks ties, so that the owner sets are scattered.
+/// A deterministic pseudo-random number that breaks ties, so that partitions get many different sets of owners.
 pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
     xxh3_64_with_seed(&thing.to_le_bytes(), partition as u64)
 }
 
-/// The priority of a zone or node for the next slot: the unfilled fraction of its quota, plus noise to mix near ties.
+/// The priority of a zone or node for the next partition: the unfilled fraction of its quota, plus noise for near ties.
 ///
-/// `left` of `share` slots are unfilled. The priority is zero, the lowest, if `left` is zero.
+/// `share` is the quota, and `left` its unfilled part. The priority is zero, the lowest, if `left` is zero.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }
