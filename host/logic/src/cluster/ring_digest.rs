@@ -5,7 +5,7 @@ use crate::model::id::KeyspaceId;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The result of [`State::ring_digest`]. Four bytes suffice, because it detects faults and not forgery.
+/// A hash of the ring and of all N, R and W settings. Four bytes suffice, because it detects faults and not forgery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RingDigest(pub u32);
 
@@ -26,7 +26,8 @@ impl State {
             words.push(u64::from(id.0) << 32 | u64::from(u32::from_be_bytes([0, n, r, w])));
         };
         self.keyspaces.iter().for_each(|(id, keyspace)| copies(*id, keyspace.copies()));
-        // The next settings come after all current ones, so a repeated keyspace id marks a next setting.
+        // Pending N, R and W settings are hashed after all current ones, so a repeated keyspace id marks a pending
+        // setting.
         self.change.iter().flat_map(|change| &change.copies).for_each(|(id, then)| copies(*id, *then));
         let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
         RingDigest(xxh3_64(&bytes) as u32)

@@ -19,23 +19,23 @@ pub struct Shadow {
     pub active: ResolverHash,
     /// The plugin on trial.
     pub candidate: ResolverHash,
-    /// `false` while either plugin is in quarantine. The candidate is not called then.
+    /// `false` while the active resolver or the plugin on trial is in quarantine, which pauses the trial.
     pub runs: bool,
 }
 
 impl Shadow {
-    /// Whether both trials have the same active resolver and the same candidate.
+    /// Whether two resolver trials have the same active resolver and the same plugin on trial.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (self.active, self.candidate) == (other.active, other.candidate)
     }
 }
 
-/// The running trials, by keyspace.
+/// The resolver plugins that are on trial, by keyspace.
 pub type Shadows = BTreeMap<KeyspaceId, Shadow>;
 
 impl State {
-    /// The trial of each keyspace that has a shadow.
+    /// Lists the resolver plugins that are on trial, by keyspace.
     #[must_use]
     pub fn shadowed(&self) -> Shadows {
         let free = |hash: &ResolverHash| self.plugins.get(hash).is_none_or(|plugin| plugin.quarantine.is_none());
@@ -47,7 +47,7 @@ impl State {
         self.shadows.iter().filter_map(of).collect()
     }
 
-    /// Names of the keyspaces that a plugin shadows.
+    /// The names of the keyspaces in which a plugin is on trial as a resolver.
     #[must_use]
     pub fn plugin_shadows(&self, plugin: ResolverHash) -> Vec<String> {
         let shadows = self.shadows.iter().filter(|(_, candidate)| **candidate == plugin);
@@ -82,7 +82,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends the trial in an altered keyspace if the candidate can't shadow the new resolver.
+    /// Ends a keyspace's resolver trial if the plugin on trial is incompatible with the keyspace's new resolver.
     pub(super) fn fit_shadow(&mut self, id: KeyspaceId) {
         let (Some(hash), Some(keyspace)) = (self.shadows.get(&id), self.keyspaces.get(&id)) else { return };
         let fits = self.plugins.get(hash).is_some_and(|p| check_shadow((*hash, "", p.role), keyspace).is_ok());
@@ -92,7 +92,7 @@ impl State {
     }
 }
 
-/// Checks that a candidate can shadow the keyspace's resolver. The error is the reason why it can't.
+/// Checks that a plugin can run on trial beside the keyspace's resolver. The error explains why it can't.
 fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Keyspace) -> Result<(), String> {
     let Keyspace { name, resolver, .. } = keyspace;
     if keyspace.resolver_hash == hash {

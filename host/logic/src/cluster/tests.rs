@@ -91,7 +91,7 @@ fn formed() -> State {
     state
 }
 
-/// The expected kind of refusal, with a part of its text where it has one.
+/// The error that a test expects for a refused log entry: its kind, and for some kinds a substring of its message.
 #[derive(Clone, Copy)]
 enum Why {
     Order(&'static str),
@@ -433,7 +433,7 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // If the leader has an entry to propose, apply it instead of the random one.
+            // If the leader has a log entry to propose, apply that entry instead of the randomly generated one.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");

@@ -25,7 +25,7 @@ use alloc::vec::Vec;
 /// The digest of the empty record.
 const ABSENT: u64 = 0;
 
-/// An owner's response to the read so far.
+/// What one owner has returned to the coordinator of a read so far.
 #[derive(Clone, Debug)]
 enum Response {
     Nothing,
@@ -42,7 +42,7 @@ struct Owner {
     asked: Option<Want>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
-    /// The digest of the merged record for which this owner was last sent a read repair.
+    /// Prevents duplicate read repairs: the digest of the merged record that this owner was last repaired with.
     repaired: Option<u64>,
 }
 
@@ -57,8 +57,8 @@ impl Owner {
         }
     }
 
-    /// The versions of `merged` that this owner lacks, and the superseded dots to send with them. An owner that lacks
-    /// none has versions that the merge dropped. It gets all versions, so that its resolver runs again.
+    /// Returns the read repair for this owner: the versions of `merged` that it lacks, and the superseded dots. An
+    /// owner that differs only by having extra versions gets all of `merged`, so that its resolver runs again.
     ///
     /// Each version is sent in its own message, and messages can be lost. If each message carried the superseded dots,
     /// the owner could delete the predecessors of a version that never arrives. So the dots are sent only when at most
@@ -176,13 +176,13 @@ impl ReadOp {
         Self { began, ..self }
     }
 
-    /// Sets whether the answer includes tombstones.
+    /// Sets whether the reply to the client includes tombstones.
     #[must_use]
     pub fn with_deletes(self, include: bool) -> Self {
         Self { includes_deletes: include, ..self }
     }
 
-    /// Whether the answer includes tombstones.
+    /// Whether the reply to the client includes tombstones.
     #[must_use]
     pub fn includes_deletes(&self) -> bool {
         self.includes_deletes
@@ -201,13 +201,13 @@ impl ReadOp {
         Self { timestamp_min, ..self }
     }
 
-    /// The timestamp that the answer must reach.
+    /// The minimum timestamp of the version that the read may return, as required by the client's session token.
     #[must_use]
     pub const fn timestamp_min(&self) -> Hlc {
         self.timestamp_min
     }
 
-    /// Whether a quorum has answered, but only with versions older than [`Self::timestamp_min`].
+    /// Whether a read quorum has answered, but only with versions older than the client's session token allows.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.latest() < self.timestamp_min && self.tally().verdict() == Verdict::Won
@@ -272,7 +272,8 @@ impl ReadOp {
                 owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // This only happens after the reply. Before the reply, the node restarts the read in the owner's epoch.
+            // An owner's newer epoch is seen here only after the client got its reply. Before that, it restarts the
+            // read.
             ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.response = Response::Refused;
@@ -326,8 +327,8 @@ impl ReadOp {
         }
     }
 
-    /// Returns the further requests that the answers so far make necessary. With `all_owners`, also queries the owners
-    /// that the quorum does not need yet.
+    /// Returns the read requests that the coordinator must still send to reach the quorum. With `all_owners`, also
+    /// queries the owners that the quorum does not need yet.
     fn ask(&mut self, all_owners: bool) -> Next {
         let mut asks = Vec::new();
         let mut put = |owner: &mut Owner, want| {
@@ -336,8 +337,8 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
-            // At least one request for a full record must be in flight. A hedge adds another, because a fast digest may
-            // have come from an owner's cache.
+            // At least one request for a full record must be in flight. A hedged read adds a second one: an owner that
+            // returned a digest quickly from its cache may still have a slow disk.
             if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
                 let known = self
                     .owners

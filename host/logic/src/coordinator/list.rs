@@ -22,12 +22,14 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Maximum number of intervals read for one page. A page may be short if many keys are deleted or expired.
+/// Maximum number of quorum reads that fill one page of results. A page may be short if many keys are deleted or
+/// expired.
 const ROUNDS_MAX: u32 = 16;
-/// Maximum number of records in an interval if the keyspace's plugin must be called for each record.
+/// Maximum number of records in one quorum read of a key range, if the keyspace's plugin must be called for each
+/// record.
 const PLUGIN_RECORDS_MAX: u32 = 100;
 
-/// An owner's response to the page request so far.
+/// What one owner has returned to the coordinator of a range read so far.
 #[derive(Clone, Debug)]
 enum Response {
     Nothing,
@@ -39,8 +41,8 @@ enum Response {
 struct Owner {
     node: NodeId,
     response: Response,
-    /// `None`: not queried. `Some(true)`: queried for a full page, before the interval was known. `Some(false)`:
-    /// queried for differences.
+    /// How the owner was queried. `Some(true)`: for all its records. `Some(false)`: only for its differences from the
+    /// first owner that answered. `None`: not at all.
     asked: Option<bool>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
@@ -51,9 +53,9 @@ struct Owner {
 pub enum Watched {
     /// All existing keys.
     Existing,
-    /// The keys with a version from after this epoch, including deleted keys.
+    /// Selects the keys that were written or deleted after the given epoch.
     After(Epoch),
-    /// These sorted engine keys, whether they exist or not.
+    /// Selects the listed engine keys, whether they exist or not. The list is sorted.
     Keys(Vec<Bytes>),
 }
 
@@ -66,7 +68,7 @@ pub struct ListOp {
     needed: u8,
     spread: Spread,
     owners: Vec<Owner>,
-    /// The index of the owner whose page determines the interval.
+    /// The index of the first owner that answered. Its last key ends the key interval that the other owners read.
     lead: Option<usize>,
     refusals: BTreeSet<Refused>,
     began: (MonoUs, Epoch),
@@ -78,24 +80,25 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// The keys and the end of the interval, held while the keyspace's plugin processes the keys.
+    /// The keys that wait for the keyspace's plugin to process them, and the end of the key interval that they came
+    /// from.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
-/// A key that is a candidate for the page.
+/// A key that a quorum read has found, and that may go into the client's page of results.
 #[derive(Clone, Debug)]
 pub struct Found {
     pub engine_key: Bytes,
-    /// The key's visible state, before the keyspace's plugin has processed it.
+    /// The key as the client would see it, before the keyspace's plugin has processed its values.
     pub listed: Listed,
 }
 
-/// The merged result of reading one interval from R owners.
+/// The merged result of reading one key interval from R owners.
 #[derive(Clone, Debug, Default)]
 pub struct Interval {
-    /// The candidate keys for the page, in reading order.
+    /// The keys that may go into the client's page of results, in reading order.
     pub found: Vec<Found>,
-    /// The boundary at which the interval ends. `None`: the end of the span.
+    /// The key at which the quorum read stopped. `None`: it reached the end of the requested range.
     pub stop: Option<Bytes>,
     /// The keys on which the owners differ, with each owner's record, for read repair.
     pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
@@ -169,7 +172,8 @@ impl ListOp {
         self
     }
 
-    /// Makes this a page for a watcher. The watcher follows the first owner, so that owner must answer.
+    /// Restricts the read to the keys that a watch needs. The first owner supplies the watch's changes, so it must
+    /// answer.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -181,14 +185,15 @@ impl ListOp {
         matches!(self.watched, Some(Watched::After(_) | Watched::Keys(_)))
     }
 
-    /// Takes over the keys and counters that `before` has collected, to continue its page with the rest of the span.
+    /// Carries over the results and counters of the read `before`, to keep filling its page from the rest of the key
+    /// range.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
         let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
         Self { found, count, bytes, read_bytes, rounds, watched, ..self }
     }
 
-    /// The client's request, with its span narrowed to the part that is still unread.
+    /// The client's request, with its key range narrowed to the keys that are still unread.
     #[must_use]
     pub const fn listing(&self) -> &Listing {
         &self.listing
@@ -232,7 +237,8 @@ impl ListOp {
         })
     }
 
-    /// Builds the request for an owner: for a full page, or for its differences from the lead's page.
+    /// Builds the range request for an owner: for all its records, or for its differences from the first owner that
+    /// answered.
     fn request_for(&self, owner: &Owner) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
         let lead = self.lead_page().filter(|_| owner.asked != Some(true));
@@ -241,12 +247,12 @@ impl ListOp {
             None => span.clone(),
         };
         let wanted = if *show == Show::Count { u32::MAX } else { limit.saturating_sub(self.found.len() as u32) };
-        // Each round reads four times as many records, to get past long runs of deleted keys.
+        // Each round reads four times as many records as the previous round, to get past long runs of deleted keys.
         let wanted = wanted.max(1).saturating_mul(1 << (2 * self.rounds).min(16));
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // The lead may lack many records, so the other owners may return up to the full limit.
+            // The first owner to answer may lack many records, so the other owners may return up to `records_max`.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -294,7 +300,8 @@ impl ListOp {
         }
     }
 
-    /// Queries one more owner, because the answers are slow. A watcher's page first waits for the followed owner.
+    /// Queries one more owner, because the answers are slow. A read for a watch first waits for the owner that supplies
+    /// the watch's changes.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
@@ -322,7 +329,8 @@ impl ListOp {
         }
     }
 
-    /// Queries owners until enough can answer. One owner is enough until the lead's page has determined the interval.
+    /// Queries further owners until a quorum can answer. Only one owner is queried until its answer has fixed the key
+    /// interval.
     fn ask(&mut self, one_more: bool) -> Next {
         let mut asks = Vec::new();
         let mut more = one_more;
@@ -341,7 +349,7 @@ impl ListOp {
         if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
     }
 
-    /// Merges the owners' pages over the interval that all of them have read.
+    /// Merges the records that the owners returned, within the key interval that all of these owners have read.
     #[must_use]
     pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
@@ -377,7 +385,7 @@ impl ListOp {
         interval
     }
 
-    /// The visible state of a record. Returns `None` if the key does not belong in the page.
+    /// Converts a record into the item that the client sees. Returns `None` if the key must be left out of the results.
     fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
         if let Some(Watched::After(epoch)) = self.watched
             && record.versions().iter().all(|version| version.epoch <= epoch)
@@ -408,12 +416,12 @@ impl ListOp {
         Some(Found { engine_key: engine_key.clone(), listed })
     }
 
-    /// Holds the keys of an interval while the keyspace's plugin processes them.
+    /// Pauses the range read, and stores the keys found so far while the keyspace's plugin processes them.
     pub fn suspend(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
         self.suspended = Some((found, stop));
     }
 
-    /// Returns the keys and the boundary that [`Self::suspend`] stored.
+    /// Resumes a range read that waited for a plugin. Returns the keys found and the key at which reading stopped.
     pub fn resume(&mut self) -> Option<(Vec<Found>, Option<Bytes>)> {
         self.suspended.take()
     }
@@ -424,7 +432,7 @@ impl ListOp {
         self.suspended.is_some()
     }
 
-    /// Adds the keys of an interval to the page, up to the page's limits. Returns the answer if the page is complete.
+    /// Adds keys to the client's page of results, up to its limits. Returns the reply if the page is complete.
     pub fn take(&mut self, found: Vec<Found>, stop: Option<Bytes>) -> Option<Answer> {
         self.rounds += 1;
         self.read_bytes += self.lead_page().map_or(0, Page::bytes) as u64;
@@ -494,7 +502,7 @@ impl ListOp {
     }
 }
 
-/// Converts a full page into its differences from `lead`, as if the owner had been queried for differences.
+/// Reduces an owner's page of records to its differences from `lead`, the page of the first owner that answered.
 fn diff_against(lead: &Page, page: Page) -> Page {
     let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
     let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();

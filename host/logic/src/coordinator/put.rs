@@ -31,7 +31,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How often the coordinator asks owners to merge a write with a final timestamp, before it chooses a new timestamp.
+/// How often the coordinator resends a write that owners reject as stale, asking them to merge it, before it chooses a
+/// new timestamp.
 const MERGES_MAX: u8 = 8;
 
 /// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
@@ -57,7 +58,7 @@ pub struct ReplicaSet {
     pub owner_sets: [u16; 2],
     /// The write quorum W: the number of acknowledgements needed from each owner set.
     pub needed: [u8; 2],
-    /// How many owners of each set must store the write before its timestamp is final. See [`WriteOp::is_ordered`].
+    /// How many old and new owners must store the write before the coordinator may no longer change its timestamp.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -114,8 +115,8 @@ pub struct WriteOp {
     pub superseded: Context,
     /// A data type operation that the coordinator's store has yet to apply. Until then, `version` has no value.
     pub apply: Option<Apply>,
-    /// Deduplicates retries of a data type operation: its receipt id, and the claim timestamp of this attempt (zero for
-    /// the first attempt). See `node::requests::dedup`.
+    /// Deduplicates retries of a data type operation: the operation's id, and the timestamp that identifies this
+    /// attempt (zero for the first attempt). See `node::requests::dedup`.
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
     pub owners: Vec<NodeId>,
@@ -133,9 +134,9 @@ pub struct WriteOp {
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// How many owners of each set must store the write before its timestamp is final.
+    /// How many old and new owners must store the write before the coordinator may no longer change its timestamp.
     ordering: [u8; 2],
-    /// The number of `StaleTimestamp` answers to the current attempt. See [`MERGES_MAX`].
+    /// How often owners have rejected the timestamp of the current attempt as stale. See [`MERGES_MAX`].
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -229,7 +230,8 @@ impl WriteOp {
         self.stage == Stage::Ordered
     }
 
-    /// Continues an earlier attempt by reusing its version. `ordered` is true if that attempt's timestamp was final.
+    /// Makes a retried write reuse the version of its earlier attempt. `ordered` is true if its timestamp may no longer
+    /// change.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
         self.version = version;
@@ -272,8 +274,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// The identity that a retry of this write must reuse. A data type operation that an earlier attempt applied keeps
-    /// that attempt's dot, even if this attempt allocated none.
+    /// The dot, timestamp and expiry that a retry of this write must reuse. A data type operation that an earlier
+    /// attempt applied keeps that attempt's dot, even if this attempt allocated none.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity = WriteIdentity { ordered: self.is_ordered(), ..WriteIdentity::of(&self.version) };
@@ -314,7 +316,7 @@ impl WriteOp {
         if not_applicable || self.tally.verdict() != Verdict::Pending {
             return chosen;
         }
-        // Each owner has one slot in the quorum. Find the slots that are filled, or that a pending answer can fill.
+        // Find the owners that count towards the quorum or may still do so, directly or through a fallback node.
         let (mut slots, mut spread) = (0u16, self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
             let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
@@ -327,9 +329,10 @@ impl WriteOp {
                 spread.zones[slot] = *zone;
             }
         }
-        // Assign fallback nodes to empty slots until the quorum is within reach.
+        // Assign fallback nodes to unavailable owners until the quorum is within reach.
         while !self.tally.suffices(slots, &spread) {
-            // While the partition moves, prefer a slot that counts for both the old and the new owners.
+            // While the partition moves, prefer to substitute for an owner that is in both the old and the new owner
+            // set.
             let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0);
             let worth = |i: &usize| core::cmp::Reverse(self.tally.unmet_quorums(*i, slots, &spread));
             let slot = free.min_by_key(worth);
@@ -447,7 +450,7 @@ impl WriteOp {
                 self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // The fallback node has promised tombstone GC to accept no hints at or below `latest`.
+            // For the safety of tombstone GC, the fallback node accepts only hints with a timestamp above `latest`.
             WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }

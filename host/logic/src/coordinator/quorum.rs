@@ -28,8 +28,8 @@ impl Spread {
     /// Maximum number of distinct zones.
     pub const ZONES_MAX: u8 = 32;
 
-    /// Picks the first of the candidate owners. If zones are required, prefers one whose zone has no owner in the bit
-    /// set `asked`.
+    /// Picks the next owner to query from `candidates`. If the quorum must span zones, prefers a zone that none of the
+    /// owners in the bit set `asked` is in.
     #[must_use]
     pub fn next_to_ask(&self, asked: u16, candidates: impl Iterator<Item = usize>) -> Option<usize> {
         let is_asked = |zone: u8| (0..OWNERS_MAX).any(|owner| asked & 1 << owner != 0 && self.zones[owner] == zone);
@@ -170,13 +170,15 @@ impl Tally {
         self.owners
     }
 
-    /// Whether acknowledgements for the bit set `slots` would satisfy the quorum and the zone requirement.
+    /// Whether acknowledgements from the owners in the bit set `slots` would satisfy the quorum and the zone
+    /// requirement.
     #[must_use]
     pub fn suffices(&self, slots: u16, spread: &Spread) -> bool {
         self.quorums().all(|set| self.suffices_in(set, slots, spread))
     }
 
-    /// The one or two owner sets in effect, each as a bit set with its quorum size.
+    /// The owner sets that each need a quorum, as bit sets with their quorum sizes. There are two while the partition
+    /// moves.
     fn quorums(&self) -> impl Iterator<Item = (u16, u8)> + use<> {
         let all = if self.owner_sets == [0; 2] { [u16::MAX, 0] } else { self.owner_sets };
         all.into_iter().zip(self.needed).filter(|(set, _)| *set != 0)
@@ -189,7 +191,8 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// The number of owner sets that contain `owner` and whose quorum `slots` does not satisfy.
+    /// The number of quorums that `owner` can help to reach, if only the owners in the bit set `slots` have
+    /// acknowledged.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);

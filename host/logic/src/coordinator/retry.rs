@@ -21,7 +21,7 @@ pub fn item_id(batch: RequestId, item: u32) -> RequestId {
     xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1)
 }
 
-/// The identity of a write's version. A retry reuses it, so that both attempts write the same version.
+/// The dot, timestamp, epoch and expiry of a write. A retry reuses them, so that both attempts write the same version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteIdentity {
     /// The version's dot. The counter is zero if no dot was allocated.
@@ -35,7 +35,7 @@ pub struct WriteIdentity {
 }
 
 impl WriteIdentity {
-    /// The identity of `version`, with a timestamp that is not final yet.
+    /// Copies the fields of `version` that a retry must reuse. The coordinator may still replace the timestamp.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
@@ -113,7 +113,7 @@ impl RetryCache {
     }
 
     /// Marks the retry of a data type operation as in progress, regardless of earlier attempts. The caller must have
-    /// checked the owners' receipts: see `node::requests::dedup`.
+    /// asked the owners whether they already applied the operation: see `node::requests::dedup`.
     pub fn resume(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
@@ -184,7 +184,8 @@ impl ForwardedOps {
         }
     }
 
-    /// Records that the request was forwarded to `to`. No owner that got the request earlier may have applied it.
+    /// Records that the request was forwarded to the owner `to`. The caller must be sure that no other owner has
+    /// applied it.
     pub fn insert(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
         if self.known.insert(request, to).is_none() {
             self.order.push_back(request);

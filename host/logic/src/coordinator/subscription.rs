@@ -13,39 +13,39 @@ use alloc::vec::Vec;
 
 /// Maximum number of pages that one watch reads at the same time.
 const READS_MAX: usize = 8;
-/// A token grows with the number of partitions, so a watch of several partitions sends one only this often.
+/// How often a watch of several partitions sends a resume token. It is rare because its size grows with the partitions.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
-/// Changes that were sent without a token get one after this time without further changes.
+/// After this idle time, a watch sends a resume token for the changes that it has sent without one.
 const TOKEN_AFTER_QUIET_US: u64 = 100_000;
 
 /// One message for the watching client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
-    /// The index of the partition's poll in [`Subscription::polls`].
+    /// The position in [`Subscription::polls`] of the partition that this message is about.
     pub poll: usize,
     pub partition: PartitionId,
     /// The present state of keys that may have changed.
     pub changes: Vec<Listed>,
     /// The client must discard its keys of this partition, because all existing keys follow.
     pub reset: bool,
-    /// Whether every partition follows an owner, and the client has all existing keys that it requested.
+    /// Whether the watch has caught up: an owner reports each partition's changes, and the client has all existing keys
+    /// that it requested.
     pub live: bool,
     /// The message carries a resume token: the cursors of [`Subscription::polls`] at this moment.
     pub has_token: bool,
 }
 
-/// The polls of one watch, and the time of its last resume token.
+/// The state of one client's watch: a long poll for each partition, and the time of the last resume token.
 #[derive(Debug)]
 pub struct Subscription {
     polls: Vec<Poll>,
-    /// Polls that have changes to read and were not sent yet.
+    /// The indexes of the partitions that have unread changes, and whose read request is not sent yet.
     due: VecDeque<usize>,
     /// The number of sent polls that read changes. Polls that wait for a change are not counted.
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// When a token is due for the changes sent since the last token, and the index of the poll that returned the
-    /// latest change.
+    /// When the client must get its next resume token, and the index of the partition that changed last.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -95,14 +95,16 @@ impl Subscription {
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if more && poll.cursor.pass.is_some() {
-            // An unfinished pass adds a key to the token, so it ends before another pass begins.
+            // Each unfinished read of all keys of a partition enlarges the resume token, so finish it before starting
+            // another.
             self.due.push_front(index);
         } else if more {
             self.due.push_back(index);
         }
         let was_live = self.live;
         self.live = poll.cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
-        // After a reset or a change of owner, an older token would resume from a state that the client no longer has.
+        // After the client must discard a partition's keys, or the partition is read from another owner, earlier resume
+        // tokens no longer match the client's state.
         let needs_token =
             reset || changed_owner || self.live != was_live || now_us >= self.last_token_us + TOKEN_PERIOD_US;
         if changes.is_empty() && !needs_token {
@@ -117,7 +119,8 @@ impl Subscription {
         self.token_due.map(|(at_us, _)| at_us)
     }
 
-    /// Returns a message with only a token, if the last changes have none and no further change has followed.
+    /// Returns a message with only a resume token, if the watch is idle and its latest changes were sent without a
+    /// token.
     pub fn tick(&mut self, now_us: MonoUs) -> Option<Notice> {
         let (_, index) = self.token_due.filter(|(at_us, _)| *at_us <= now_us)?;
         Some(self.notice(now_us, index, true))
@@ -156,7 +159,7 @@ mod tests {
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
     }
 
-    /// A watch of two partitions that both follow node 1. Its last token was sent at time zero.
+    /// A watch of two partitions whose changes both come from node 1. Its last resume token was sent at time zero.
     fn live_watch() -> Subscription {
         let mut watch = watch(2);
         assert_eq!([watch.next_read(), watch.next_read(), watch.next_read()], [Some(0), Some(1), None]);

@@ -56,22 +56,22 @@ pub type BucketDigests = Vec<u128>;
 /// The epochs that a digest covers, relative to the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
-    /// All epochs before the previous one.
+    /// All epochs that are at least two behind the current epoch.
     Closed,
     /// The epoch before the current one.
     Previous,
     /// The current epoch, whose digests change while clients write.
     Open,
-    /// All epochs. A moving partition is compared this way, because a write may move a record to another epoch during
-    /// the comparison.
+    /// All epochs together. Owners compare a moving partition over all epochs, because a concurrent write may move a
+    /// record to another epoch.
     Any,
 }
 
 impl Age {
-    /// The ages that anti-entropy compares separately, in the order of comparison.
+    /// The groups of epochs that anti-entropy compares separately, oldest first.
     pub const ALL: [Self; 3] = [Self::Closed, Self::Previous, Self::Open];
 
-    /// The age of `epoch` relative to `current`. Returns `None` for a future epoch.
+    /// Classifies `epoch` as the current epoch, the previous one, or an older one. Returns `None` for a future epoch.
     #[must_use]
     pub fn of(epoch: Epoch, current: Epoch) -> Option<Self> {
         match current.0.checked_sub(epoch.0)? {
@@ -81,7 +81,7 @@ impl Age {
         }
     }
 
-    /// Whether this age includes `epoch`, given the `current` epoch.
+    /// Whether this group of epochs includes `epoch`, given the `current` epoch.
     #[must_use]
     pub fn spans(self, epoch: Epoch, current: Epoch) -> bool {
         self == Self::Any || Self::of(epoch, current) == Some(self)
@@ -92,16 +92,17 @@ impl Age {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
     pub partition: PartitionId,
-    /// Excludes keyspaces with a lower replication factor, because only one of the two owners stores them.
+    /// Keyspaces with a replication factor below this value are not compared, because only one of the two owners stores
+    /// them.
     pub copies_min: u8,
-    /// The epoch that `age` is relative to.
+    /// The current epoch at the time of the comparison. `age` selects epochs relative to it.
     pub epoch: Epoch,
     pub age: Age,
-    /// The epoch up to which both owners have purged the partition. An owner that has purged less would send tombstones
-    /// back.
+    /// The epoch up to which both owners have purged the partition's tombstones. If the owners differed in this, one
+    /// would send purged tombstones back to the other.
     pub purged: Epoch,
-    /// The closed epoch to which this comparison helps advance the GC watermark. Zero if the comparison is not for
-    /// tombstone GC.
+    /// The epoch to which tombstone GC wants to advance the partition's GC watermark. Zero if the comparison has
+    /// another purpose.
     pub closed: Epoch,
 }
 
@@ -129,11 +130,11 @@ pub trait Digests: Send + Sync {
     /// don't change yet.
     fn stage(&self, deltas: Vec<Delta>) -> Batch;
 
-    /// Applies the staged deltas if their batch was committed, and discards them otherwise.
+    /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// The digests of a range. Returns `None` if records of a later epoch are already stored, because the epochs can't
-    /// be separated then.
+    /// The bucket digests of the records that `range` selects. Returns `None` if records newer than the range's epoch
+    /// are stored, because the digests of the requested epochs may then be merged with others.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
@@ -257,7 +258,7 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // The bucket index need not be hashed in: a contribution depends on the key, which determines the bucket.
+    // The bucket index need not be hashed in: each version's hash covers its key, which determines the bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

@@ -19,8 +19,8 @@ const LOST: u64 = u64::MAX;
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// The lower bound of trusted counters. A record whose highest counter is below it may lack dots that this node
-    /// allocated.
+    /// The lowest dot counter that is safe to continue from. A record whose highest counter is lower may have lost dots
+    /// that this node allocated.
     trusted_from: AtomicU64,
 }
 

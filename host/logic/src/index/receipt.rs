@@ -23,15 +23,16 @@ use bytes::{Buf, BufMut, Bytes};
 use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The minimum lifetime of a receipt, in milliseconds.
+/// How long a replica at least keeps a receipt (the proof that it applied an operation), in milliseconds.
 pub const KEPT_MS: u64 = 600_000;
 
-/// An age, in milliseconds, that no receipt reaches at a steady write rate. An older receipt indicates a clock jump.
+/// A deduplication receipt older than this many milliseconds indicates a clock jump: steady writes remove it much
+/// sooner.
 const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
 
-/// The number of receipts that a commit checks for expiry, for each receipt that it adds.
+/// For each deduplication receipt that a commit adds, it checks this many stored receipts for expiry.
 const SCAN_FACTOR: usize = 4;
 
 /// Identifies an operation on every node: a hash of the request id, the key and the operation.
@@ -39,7 +40,6 @@ const SCAN_FACTOR: usize = 4;
 pub struct ReceiptId(pub u64);
 
 impl ReceiptId {
-    /// The id of this operation, sent with this request id.
     #[must_use]
     pub fn of(request: u128, key: &Key, operation: &[u8]) -> Self {
         let seed = xxh3_64_with_seed(&request.to_le_bytes(), u64::from(key.keyspace.0));
@@ -88,7 +88,7 @@ impl Receipt {
     }
 }
 
-/// The receipt of an operation, if this replica has one.
+/// Looks up the stored proof (receipt) that this replica has applied an operation.
 ///
 /// # Errors
 /// When the store can't read.
@@ -97,13 +97,13 @@ pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreEr
     Ok(store.get(Table::Digests, &key)?.and_then(|value| Receipt::decode(&key, &value)))
 }
 
-/// The changes that store these receipts, and that remove some of the expired ones.
+/// Returns the store changes that add these deduplication receipts, and that remove some expired receipts.
 #[must_use]
 pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
     let (mut budget, mut changes) = (SCAN_FACTOR * (receipts.len() + 1), Vec::new());
-    // A read error is harmless: a later commit removes the expired receipts.
+    // A read error is harmless, because a later commit removes the expired deduplication receipts.
     let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
         match Receipt::decode(key, value) {
             Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
@@ -157,7 +157,7 @@ mod tests {
         }
     }
 
-    /// Replicas store these bytes: later releases must read them.
+    /// Pins the on-disk encoding of deduplication receipts, which later releases must still read.
     #[test]
     fn the_stored_form_never_changes() {
         let dot = Dot { node: NodeId(300), incarnation: Incarnation(2), counter: 5 };
@@ -178,7 +178,8 @@ mod tests {
         assert_eq!(ids.len(), 4);
     }
 
-    /// At a steady write rate, the number of stored receipts stays close to the rate times the lifetime.
+    /// At a steady write rate, the number of stored deduplication receipts stays close to the rate times their
+    /// lifetime.
     #[test]
     fn later_commits_remove_expired_receipts() {
         let (disk, per_minute, mut most) = (Disk::default(), 50, 0);

@@ -23,7 +23,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const MARKS: u8 = 4;
 const ENTRIES: u8 = 5;
 
-/// The key range of all purge marks: start inclusive, end exclusive.
+/// The key range of the entries that record how far each partition's tombstones are purged. The end is exclusive.
 pub const MARKS_SPAN: (&[u8], &[u8]) = (&[MARKS], &[ENTRIES]);
 
 /// Returns the latest version of a record if it is a tombstone. Under last-write-wins, the other versions are
@@ -83,7 +83,7 @@ pub fn mark(partition: PartitionId, mark: Watermark) -> Change {
     Change::Put { table: Table::Digests, key: key.into(), value: value.into() }
 }
 
-/// Decodes a purge mark. Returns `None` if the bytes are damaged or are not a purge mark.
+/// Decodes a purge mark, which records how far a partition's tombstones are purged. Returns `None` for any other bytes.
 #[must_use]
 pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark)> {
     let hash = xxh3_64_with_seed(value.get(..16)?, xxh3_64_with_seed(key, 0));
@@ -93,7 +93,7 @@ pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark
     known.then(|| (PartitionId(at.get_u16()), mark))
 }
 
-/// The change that deletes a partition's purge mark, so that the partition counts as never purged.
+/// The store change that resets a partition to the state in which none of its tombstones were ever purged.
 #[must_use]
 pub fn unmark(partition: PartitionId) -> Change {
     Change::Delete { table: Table::Digests, key: key(MARKS, partition).into() }

@@ -58,7 +58,7 @@ pub struct Dot {
     pub node: NodeId,
     /// The coordinator's incarnation at the time of the write.
     pub incarnation: Incarnation,
-    /// Counts from 1 within the incarnation.
+    /// Distinguishes the writes that one incarnation of a node coordinates. It is at least 1.
     pub counter: u64,
 }
 
@@ -92,9 +92,10 @@ impl PartitionId {
 /// The position of a key on the ring, as computed by [`Key::place`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place {
-    /// The top bits of the key hash.
+    /// The partition, which the top bits of the key hash select.
     pub partition: PartitionId,
-    /// The next bits of the key hash, which select one of the partition's [`BUCKETS`] buckets.
+    /// One of the partition's [`BUCKETS`] hash ranges, selected by the bits of the key hash that follow the partition's
+    /// bits.
     pub bucket: u16,
 }
 

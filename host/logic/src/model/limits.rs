@@ -83,8 +83,8 @@ pub struct Limits {
     pub hint_window_bytes_max: usize,
     /// Delay before hints are sent to an owner: at first, after a refusal and after a lost connection. In milliseconds.
     pub hint_retry_ms: u64,
-    /// Maximum number of entries in the list of data that needs anti-entropy. Beyond it, all partitions count as
-    /// needing it.
+    /// Maximum number of entries in this node's list of missed writes that anti-entropy must repair. If the list
+    /// overflows, all partitions are repaired.
     pub needs_sync_max: usize,
     /// Delay before this node retries a failed step of a move, or an unconfirmed proposal for the epoch log, in
     /// milliseconds.
@@ -102,7 +102,8 @@ pub struct Limits {
     /// Maximum number of watched partitions, summed over all watches of this node's clients. It also limits the long
     /// polls that wait at this node.
     pub watched_partitions_max: usize,
-    /// Memory limit of the change log, in bytes. A watcher that falls behind the log needs a replay.
+    /// Memory limit of the log of recent changes, in bytes. A watcher that falls behind the log must reread all its
+    /// keys.
     pub change_log_bytes_max: usize,
     /// Maximum number of records that an owner reads at once for a range or a scan.
     pub page_records_max: u32,

@@ -20,7 +20,6 @@
 //! version whose dot is superseded. This is the rule of observed-remove sets (OR-sets), in a form that is clearly
 //! commutative, associative and idempotent. Unlike a whole context, the superseded dots can be sent with a single
 //! version without deleting that version's siblings.
-//! with one version of the record alone and still say nothing wrong about its siblings.
 
 use crate::model::context::{Context, MalformedContext, get_varint, put_varint};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
@@ -214,7 +213,8 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_CAUSAL => body(format),
-            // The body is valid in a known format, so the format byte itself is corrupt.
+            // If the rest of the record decodes in a known format, the unknown format byte is corruption and not a
+            // newer format.
             _ if body(FORMAT).or_else(|_| body(FORMAT_CAUSAL)).is_ok() => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),

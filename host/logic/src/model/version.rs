@@ -19,7 +19,7 @@ pub struct Version {
     pub expires_ms: u64,
     /// The end-to-end checksum of the value. The coordinator computes it, and every owner verifies it.
     pub digest: u64,
-    /// `None` is a tombstone.
+    /// The stored value, or `None` for a tombstone.
     pub value: Option<Bytes>,
 }
 
@@ -32,7 +32,7 @@ pub struct Timestamp {
     pub node: NodeId,
     /// The first tie-breaker: at equal clocks, a delete wins over a put.
     pub tombstone: bool,
-    /// The hash of the value, which is the last tie-breaker.
+    /// The hash of the value: the last tie-breaker between writes with equal clocks.
     pub digest: u64,
 }
 

@@ -88,7 +88,8 @@ proptest! {
         let ring = cluster.solve(8, width, None);
         let again = cluster.solve(8, width, Some(&ring));
         prop_assert_eq!(moved(&ring, &again, width), 0, "the sets of owners");
-        // The order of the owners may still improve a little, which moves data of keyspaces with a smaller N.
+        // Recomputing an unchanged ring may still reorder a partition's owners. That moves data of keyspaces with a
+        // smaller N.
         for n in 1..width {
             let (moved, slots) = (moved(&ring, &again, n), 256 * u64::from(n));
             prop_assert!(moved * 20 <= slots, "{moved} of {slots} slots of the first {n} owners");
@@ -125,7 +126,8 @@ proptest! {
     }
 }
 
-/// Asserts that `new` moves at most 2 % more slots than the best ring with the same loads.
+/// Asserts that `new` moves at most 2 % more replicas than the best ring that gives each node as many replicas as
+/// `new`.
 fn check_least(cluster: &Cluster, old: &Ring, new: &Ring) -> Result<(), TestCaseError> {
     let moved = moved(old, new, 3);
     let least = least::moves(&Layout::new(8, 3, &cluster.candidates()).unwrap(), old, new);

@@ -1,4 +1,4 @@
-//! Users, roles and tokens. The simulator compares random orders of their changes with a model.
+//! Tests of users, roles and tokens. The simulator also checks random sequences of such changes against a model.
 
 use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, Right, UserChange};
 use crate::cluster::{ACCESS_LEVEL, Entry, Refusal, State};
@@ -96,7 +96,7 @@ fn grant_parsing_ignores_case_and_spaces_and_explains_errors() {
     }
 }
 
-/// Nodes store these bytes: later releases must read them.
+/// Pins the on-disk encoding of users, roles and tokens, which later releases must still read.
 #[test]
 fn the_stored_forms_of_level_2_stay_the_same() {
     let mut state = granting("read:a*");

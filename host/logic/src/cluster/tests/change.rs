@@ -31,7 +31,7 @@ pub(super) fn begin(state: &mut State) {
     apply(state, &[entry]);
 }
 
-/// Applies a `Hold` entry for every partition that a new owner has to fetch.
+/// Reports every moving partition as fetched by its new owners, by applying `Hold` entries.
 pub(super) fn hold_all(state: &mut State) {
     while let Some(change) = state.change.clone().filter(|change| !change.waits.is_empty()) {
         let (partition, gainers) = change.waits.first_key_value().unwrap();
@@ -170,7 +170,7 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // If only dead members have not reported, the change ends on the operator's declaration.
+    // The ring change also ends when all members that have not acknowledged it are declared dead.
     alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
@@ -325,13 +325,14 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     let is_refused = |state: &State, entry: &Entry| {
         assert_eq!(state.clone().apply(entry), Err(Refusal::RolledBack { node: NodeId(1) }), "{entry:?}");
     };
-    // Boot ids 13 and 14 were never admitted. 15 was, but its directory had not recorded that when 16 started.
+    // Boot ids 13 and 14 were never admitted. Boot id 15 was, but the data directory had not recorded that at boot 16.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // However often an old copy is started, its list never contains boot id 16.
+    // However often an old copy of the data directory is started, its list of boot ids never contains 16.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // Boot 16 reports epoch 30 as drained. A copy from before that report may lack tombstones that others have purged.
+    // Boot 16 reports to tombstone GC that its writes up to epoch 30 have ended. An earlier copy of the data directory
+    // may lack tombstones that other nodes have since purged.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -9,7 +9,7 @@ fn alter(n: u8, r: u8, w: u8) -> Entry {
     Entry::AlterKeyspace { keyspace: Keyspace { durability: Durability::Sync, ..keyspace(DEFAULT_KEYSPACE, n, r, w) } }
 }
 
-/// Applies the entry that is due. Asserts that it begins a change of N, R or W.
+/// Applies the log entry that the leader would propose next, and asserts that it begins a change of N, R or W.
 fn begin_copies(state: &mut State) {
     let entry = state.due().expect("a change is due");
     assert!(matches!(entry, Entry::BeginCopies { .. }), "{entry:?}");
@@ -91,7 +91,7 @@ fn all_owners_fetch_if_old_and_new_quorums_need_not_overlap() {
     assert_eq!(has(&state), (1, 1, 1));
 }
 
-/// All subsets of `of` with `at_least` owners. A set of owners is a bit mask of their positions.
+/// All subsets of the owners in `of` that have `at_least` members or more. Each set is a bit mask of owner positions.
 fn sets(of: u32, at_least: u8) -> impl Iterator<Item = u32> + Clone {
     (0u32..32).filter(move |set| set & !of == 0 && set.count_ones() >= u32::from(at_least))
 }
@@ -108,7 +108,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // The following change relies on W owners having the write.
+                // The next change of N, R or W will assume that W owners have each write, so check that too.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -186,7 +186,7 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert_eq!(state.owners_of(PartitionId(0), ID).w, [2, 3], "writes fail while one owner of three is down");
     apply(&mut state, &[alter(3, 2, 2)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 2, 2), true, None));
-    // The change continues for the other keyspace.
+    // If two keyspaces change their quorums together and one cancels, the change continues for the other keyspace.
     apply(&mut state, &[alter(3, 2, 3), other(3, 3, 3)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 2, 2)]);
@@ -194,12 +194,12 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // One request can cancel the larger quorums and set smaller ones than before.
+    // While an increase of R and W is pending, one request can replace it with quorums below the original ones.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // This change lowers R, which is already in force for partitions that are cut over. So it can't be cancelled.
+    // A change that lowers R can't be cancelled, because partitions that have finished moving already use the new R.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);
@@ -209,8 +209,8 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert!(state.change.is_some(), "the change that lowers R continues");
 }
 
-/// After any series of alters that apply at once, a node that has applied none of them still reads every acknowledged
-/// write. This holds whenever the quorums in force have R + W > N.
+/// A node that has missed any series of immediate changes of R and W still reads every acknowledged write, provided
+/// that the quorums in force have R + W > N.
 #[test]
 fn no_series_of_alters_breaks_the_reads_of_an_outdated_node() {
     let all = || (1..=3).flat_map(|r| (1..=3).map(move |w| Copies { n: 3, r, w }));
@@ -313,7 +313,7 @@ fn the_history_records_a_change_of_n() {
 }
 
 proptest! {
-    /// For any timing of requests: once no change is due, the keyspace has the N that was requested last.
+    /// However requests to change N are timed, the keyspace ends up with the N that was requested last.
     #[test]
     fn the_last_requested_n_always_takes_effect(requests in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
         let mut state = formed();
@@ -356,7 +356,7 @@ fn the_plan_for_another_n_matches_the_change() {
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().waits, planned);
     complete(&mut state);
-    // With W = 2 of 3, only one of the two remaining owners may have a write. So both of them fetch.
+    // When N falls from 3 to 2 with W = 2, a write may be on only one remaining owner. So both owners fetch the data.
     let plan = state.plan_keyspace(&to(2, 1, 2)).unwrap();
     assert_eq!((plan.partitions, plan.moved, plan.slots), (16, 32, 32));
     assert_eq!(plan.loads.iter().map(|load| load.loses).sum::<u32>(), 16);

@@ -56,7 +56,8 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // Node 1 may have assigned timestamps below 300 in epochs 11 and 12.
+    // Node 1 may have assigned timestamps below 300 in epochs 11 and 12, so its report gives no clock bound for epoch
+    // 10.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");
@@ -85,7 +86,7 @@ fn closing_an_epoch_waits_for_joining_members_but_not_for_dead_ones() {
     assert_eq!(state.closed(), watermark(10, 90));
 }
 
-/// A cluster of three nodes in epoch 20, with epoch 10 closed.
+/// A cluster of three nodes in epoch 20. All have reported to tombstone GC that their writes up to epoch 10 have ended.
 fn closed() -> State {
     let mut state = formed();
     must(&mut state, [drained(1, 10, 100), drained(2, 10, 90), drained(3, 10, 95)]);
@@ -121,8 +122,8 @@ fn the_slowest_owner_decides_the_watermark_of_a_partition() {
     assert_eq!(state.watermark(P0), watermark(11, 200));
 }
 
-/// A cluster with epoch 10 closed that moves data to a fourth member. Also returns a moving partition, and its old and
-/// new owners.
+/// A cluster that moves data to a fourth member after tombstone GC has closed epoch 10 to writes. Also returns a moving
+/// partition, and its old and new owners.
 fn moving() -> (State, PartitionId, Vec<NodeId>) {
     let mut state = closed();
     must(&mut state, [open(4, 41)]);

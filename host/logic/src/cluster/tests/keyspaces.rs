@@ -78,7 +78,7 @@ fn the_number_of_held_names_is_bounded() {
     check_refusal("n3 is down", &state, &drop_of("a"), Why::Invalid("4096"));
 }
 
-/// Nodes store these bytes, so later releases must read them.
+/// Pins the on-disk encoding of the reserved names of dropped keyspaces, which later releases must still read.
 #[test]
 fn held_names_keep_their_stored_form() {
     let entry = Entry::DropsApplied { node: NodeId(2), epoch: Epoch(300) };

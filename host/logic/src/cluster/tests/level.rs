@@ -48,7 +48,7 @@ fn a_cluster_that_forms_waits_for_all_expected_members() {
 }
 
 proptest! {
-    /// Members of any release start, join and are declared dead in any order. The leader polls them at any time.
+    /// The cluster's feature level never exceeds what a member supports, in any order of starts, joins and deaths.
     #[test]
     fn no_member_is_behind_the_level(steps in prop::collection::vec((1u64..6, 0u32..3, 0u8..4), 1..60)) {
         let mut state = formed();
@@ -57,7 +57,7 @@ proptest! {
         for (number, (node, release, what)) in steps.into_iter().enumerate() {
             let boot_id = 1000 + number as u128;
             match what {
-                // A leader refuses processes whose release is older than the level.
+                // The leader refuses to admit a node whose release does not support the cluster's feature level.
                 0 if release >= state.level => {
                     releases.insert((NodeId(node), boot_id), release);
                     let _ = state.apply(&open(node, boot_id));

@@ -180,8 +180,8 @@ fn a_newer_late_answer_repairs_the_owners_of_the_quorum() {
     assert_eq!(take_repairs(&mut op), [(ME, false, vec![6]), (N3, false, vec![6])]);
 }
 
-/// An owner that lacks two versions might receive only one. With the superseded dots, it would then delete the
-/// predecessor of the other version.
+/// Read repair sends each version in its own message. If every message carried the superseded dots, an owner could
+/// delete an old version whose replacement is lost in transit.
 #[test]
 fn superseded_dots_are_sent_with_the_last_missing_version() {
     let mut op = ReadOp::new(key("k"), [ME, N2, N3], 3, formed(1, (1, 1, 1)).keyspaces[&CARTS].policy());

@@ -18,15 +18,15 @@ use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The key of the format marker. Without the marker, the stored digests are invalid.
+/// The key of the entry that marks the stored digests as valid.
 pub(super) const MARK: &[u8] = &[0];
-/// The value of the format marker: the format version.
+/// The version of the format in which digests are stored.
 pub(super) const FORMAT: &[u8] = &[2];
-/// The key prefix of pages.
+/// The key prefix of digest checkpoints. Each checkpoint (a page) covers one keyspace in one partition.
 pub(super) const PAGES: &[u8] = &[1];
-/// The key prefix of the delta log.
+/// The key prefix of the log of digest changes.
 pub(super) const LOG: &[u8] = &[2];
-/// The exclusive end of the delta log's key range.
+/// The exclusive end of the key range that holds the log of digest changes.
 pub(super) const LOG_END: &[u8] = &[3];
 
 const BITMAP_BYTES: usize = BUCKETS as usize / 8;
@@ -68,7 +68,7 @@ pub(super) fn encode_deltas(deltas: &[Delta]) -> Vec<u8> {
     with_checksum(out)
 }
 
-/// Returns `None` if the bytes are damaged.
+/// Decodes one log entry of digest changes. Returns `None` if the bytes are damaged.
 pub(super) fn decode_deltas(bytes: &[u8]) -> Option<Vec<Delta>> {
     let mut at = verify_checksum(bytes)?;
     let mut deltas = Vec::new();
@@ -98,7 +98,8 @@ pub(super) fn encode_page(page: &Page, last_commit: u64) -> Vec<u8> {
     with_checksum(out)
 }
 
-/// Returns the page and the number of its last commit, or `None` if the bytes are damaged.
+/// Decodes a digest checkpoint and the number of the last commit that it includes. Returns `None` if the bytes are
+/// damaged.
 pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
     let mut at = verify_checksum(bytes)?;
     let last_commit = get_varint(&mut at)?;

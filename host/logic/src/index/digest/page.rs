@@ -5,14 +5,15 @@ use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
-/// The number of deltas after which a commit writes one full page. A page has at most 48 KiB, so checkpoints cost about
-/// 24 bytes per delta. A smaller page is written after fewer deltas.
+/// The number of logged digest changes after which a commit checkpoints one full page of digests. A page has at most 48
+/// KiB, so checkpoints cost about 24 bytes per change. A smaller page is written after fewer changes.
 pub const FLUSH_EVERY: usize = 2_048;
 
-/// The number of digests in a full page: the base and two epochs.
+/// The most digests that a keyspace has in one partition: per bucket, one for each of the latest two epochs and one for
+/// all older epochs.
 const PAGE_DIGESTS_MAX: usize = 3 * BUCKETS as usize;
 
-/// The fixed cost of writing a page, expressed as a number of digests.
+/// The fixed overhead of writing a digest checkpoint, counted as this many extra digests.
 const PAGE_COST: usize = 32;
 
 pub(super) type PageId = (PartitionId, KeyspaceId);
@@ -22,9 +23,9 @@ pub(super) type PageId = (PartitionId, KeyspaceId);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Page {
     base: Part,
-    /// At most two consecutive epochs, in ascending order.
+    /// The digests of the latest one or two consecutive epochs, oldest first.
     epochs: Vec<(Epoch, Part)>,
-    /// The first commit that is missing from the stored page. `None` if the stored page is current.
+    /// The first commit that changed these digests since their last checkpoint. `None` if the checkpoint is up to date.
     pub(super) dirty: Option<u64>,
 }
 
@@ -46,7 +47,7 @@ impl Page {
         own.map_or(&mut self.base, |(_, digests)| digests).add(delta.bucket, delta.digest);
     }
 
-    /// Adds all epochs before the latest two to the base.
+    /// Merges the digests of all but the latest two epochs into `base`.
     fn fold(&mut self) {
         let kept = self.newest().0.saturating_sub(1);
         while let Some((epoch, _)) = self.epochs.first().filter(|(epoch, _)| epoch.0 < kept) {
@@ -56,13 +57,14 @@ impl Page {
         }
     }
 
-    /// The epoch under which [`Self::add`] files `epoch`. Epochs that are folded into the base map to epoch 0.
+    /// The epoch under which the digests of `epoch` are kept: `epoch` itself if it is one of the latest two, otherwise
+    /// 0.
     pub(super) fn part_of(&self, epoch: Epoch) -> Epoch {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds the digests of `age`, relative to `current`, to `into`. Returns false if the page has a later epoch than
-    /// `current`, because the requested epochs may be folded together with others.
+    /// Adds to `into` the digests of the epochs that `age` selects relative to `current`. Returns false if there are
+    /// digests newer than `current`, because the selected epochs may then be merged with others.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -78,7 +80,7 @@ impl Page {
         true
     }
 
-    /// The base, as epoch 0, followed by the separate epochs. Pages are stored in this order.
+    /// The digests by epoch, in their stored order: first the sum of all old epochs as epoch 0, then the latest epochs.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
@@ -95,13 +97,13 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// The cost of writing this page, expressed as a number of deltas.
+    /// The cost of checkpointing these digests, as the number of logged digest changes that justify one checkpoint.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)
     }
 
-    /// The inverse of [`Self::parts`]. Returns `None` if the number of parts is invalid.
+    /// Rebuilds a page of digests from its digests by epoch. Returns `None` unless there are one to three such entries.
     pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;

@@ -11,7 +11,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The fixed cost of a log entry, expressed as a number of deltas. It bounds the log when there are many small commits.
+/// The overhead of a log entry, counted as this many digest changes. Counting it triggers checkpoints often enough to
+/// bound the log when commits are small.
 const ENTRY_COST: usize = 3;
 
 /// The minimum number of obsolete log entries that are deleted together.
@@ -20,12 +21,12 @@ const TRIM_EVERY: u64 = 1_024;
 /// A recomputation reports its progress each time it has read this many records.
 const PROGRESS_EVERY: u64 = 1_024;
 
-/// The maximum number of pages in one batch of a rebuild.
+/// The maximum number of digest checkpoints that one engine batch stores after the digests were recomputed.
 const REBUILD_PAGES_MAX: usize = 64;
-/// The maximum number of old keys that a rebuild deletes in one batch.
+/// The maximum number of outdated digest entries that one engine batch deletes after the digests were recomputed.
 const REBUILD_KEYS_MAX: usize = 4_096;
 
-/// Changes that take effect when the engine has committed their batch.
+/// Changes to the in-memory digests that take effect once the storage engine has committed their batch.
 #[derive(Debug)]
 struct Staged {
     deltas: Vec<Delta>,
@@ -39,13 +40,14 @@ struct Staged {
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
     pages: BTreeMap<PageId, Page>,
-    /// Pages with changes that are only in the delta log, ordered by the first such commit.
+    /// The digest pages that changed since their last checkpoint, ordered by the first commit that changed them.
     dirty: BTreeSet<(u64, PageId)>,
-    /// Whether the format marker is stored.
+    /// Whether the store has the entry that marks its digests as valid.
     marked: bool,
     /// The number of the next commit. The first commit has number 1.
     next: u64,
-    /// The budget for writing pages, in deltas. Each commit adds to it, and each written page subtracts its cost.
+    /// The budget for writing checkpoints. Each logged digest change adds to it, and each checkpoint subtracts its
+    /// cost.
     credit: usize,
     /// Log entries with a lower commit number have been deleted.
     trimmed: u64,
@@ -60,7 +62,7 @@ impl DigestTable {
     /// When the store can't read or write. An interrupted rebuild starts over at the next call.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
         let table = Self::open_with_progress(store, keyspaces, &mut |_| true)?;
-        // The callback never cancels, so the table is always present.
+        // This progress callback never cancels, so `table` is never `None`.
         Ok(table.unwrap_or_default())
     }
 
@@ -139,7 +141,7 @@ impl DigestTable {
     /// rebuild starts over.
     fn rewrite(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
-            // The marker has the lowest key, so the first batch deletes it.
+            // The entry that marks the digests as valid has the lowest key, so the first batch deletes it.
             let mut old = Vec::new();
             store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |key, _| {
                 old.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
@@ -190,7 +192,7 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // The page contains only earlier commits, because this commit may still fail.
+            // The checkpoint includes only earlier commits, because the current commit may still fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
             credit = left;
@@ -202,13 +204,13 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // Cap the credit, so that it does not accumulate while no page is dirty.
+        // Cap the checkpoint budget, so that it does not accumulate while all checkpoints are up to date.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
     }
 
-    /// Applies the staged deltas if their batch was committed, and discards them otherwise.
+    /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     pub fn finish(&mut self, committed: bool) {
         let Some(staged) = self.staged.take().filter(|_| committed) else { return };
         for id in staged.flushed {
@@ -236,7 +238,8 @@ impl DigestTable {
         }
     }
 
-    /// The digests of a range. Returns `None` if the epochs can't be separated, because a later epoch has records.
+    /// The bucket digests of the records that `range` selects. Returns `None` if records newer than the range's epoch
+    /// are stored, because the digests of the requested epochs may then be merged with others.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();
@@ -318,12 +321,12 @@ impl DigestTable {
         differ.into_iter().collect()
     }
 
-    /// Each pair of a partition and a keyspace that has a page.
+    /// The (partition, keyspace) pairs for which this node keeps digests.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, KeyspaceId)> + '_ {
         self.pages.keys().copied()
     }
 
-    /// The pages of a partition.
+    /// The digests of each keyspace in a partition.
     fn of(&self, partition: PartitionId) -> impl Iterator<Item = (KeyspaceId, &Page)> {
         let all = (partition, KeyspaceId(0))..=(partition, KeyspaceId(u32::MAX));
         self.pages.range(all).map(|((_, keyspace), page)| (*keyspace, page))

@@ -100,7 +100,8 @@ proptest! {
     fn the_digests_always_match_the_records(acts in prop::collection::vec(act(), 1..40)) {
         let disk = Disk::default();
         for (i, act) in acts.into_iter().enumerate() {
-            // The epoch advances, so that open epochs become previous and then closed.
+            // Advance the epoch every six steps, so that the test covers the digests of current, previous and older
+            // epochs.
             let epoch = 3 + i as u64 / 6;
             let group = |jobs: Vec<(u64, u64, u64, u64)>| -> Vec<WriteJob> {
                 jobs.into_iter().map(|(key, node, at, age)| write(key, node, at + i as u64 * 9, epoch - age)).collect()
@@ -258,7 +259,8 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
         }
     }
     assert_matches_records(&disk, 5);
-    // The log is also bounded for many small commits. Each costs 4: one delta, plus 3 for the log entry.
+    // The log also stays bounded under many small commits. Each counts as 4 digest changes: its own, plus 3 of
+    // overhead.
     for i in 0..12_000u64 {
         let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }

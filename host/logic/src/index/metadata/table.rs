@@ -27,7 +27,8 @@ impl Fingerprint {
         Self(first, second)
     }
 
-    /// A byte for choosing among several tables. It is independent of the key's slot within a table.
+    /// A byte of the key's hash that selects a shard of the cache. It is independent of the key's position within the
+    /// shard.
     #[must_use]
     pub const fn shard(self) -> u8 {
         self.1 as u8
@@ -115,9 +116,9 @@ struct Entry {
 #[derive(Debug)]
 pub struct MetaTable {
     entries: Vec<Entry>,
-    /// Positions in `entries`.
+    /// Maps the hash of a key to its position in `entries`.
     index: HashTable<u32>,
-    /// The position that is evicted next.
+    /// The position in `entries` of the next entry to evict.
     hand: usize,
     bytes: usize,
     bytes_max: usize,
@@ -155,7 +156,7 @@ impl MetaTable {
         self.bytes += meta.bytes();
         let Self { entries, index, .. } = self;
         if entries.len() == entries.capacity() {
-            // Doubling would leave up to half of the memory unused.
+            // Grow the vector by an eighth, because doubling would leave up to half of its memory unused.
             entries.reserve_exact(entries.len() / 8 + 4);
         }
         index.insert_unique(key.0, entries.len() as u32, |position| entries[*position as usize].key.0);

@@ -36,7 +36,7 @@ use missing::MissedWrites;
 use serve::ServedRequest;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A partition and another owner of it.
+/// The subject of one anti-entropy comparison: a partition, and the other owner to compare it with.
 pub(crate) type Pair = (PartitionId, NodeId);
 
 /// Maximum number of retries of an on-demand comparison that hit its step limit or failed transiently.
@@ -84,13 +84,13 @@ struct Running {
     deadline: MonoUs,
 }
 
-/// The state that a comparison carries from one session to the next. Each session covers one [`Age`].
+/// The progress of a partition's comparison across its sessions. Each session compares one group of epochs ([`Age`]).
 #[derive(Debug, Default)]
 struct Remaining {
     ages: VecDeque<Age>,
     /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
-    /// This node's disk rejected some versions that were received in earlier sessions.
+    /// Whether this node's disk rejected any version that an earlier session of this comparison received.
     is_refused: bool,
 }
 
@@ -99,35 +99,36 @@ struct Remaining {
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
     Fetch,
-    /// This node hands over its records of the keyspaces with at least this replication factor.
+    /// This node sends its records to the partition's owner, for all keyspaces with at least this replication factor.
     HandOver(u8),
-    /// This node confirms the partition, so that its GC watermark can advance to this closed epoch.
+    /// Tombstone GC needs the comparison before it can advance the partition's GC watermark to this epoch.
     Gc(Epoch),
 }
 
 /// What a comparison waits for.
 #[derive(Debug)]
 enum WaitingFor {
-    /// This number of local writes, or a local read if zero.
+    /// The comparison waits for this many local writes, or for a local read if the number is zero.
     Disk(usize),
-    /// The rate limit, before this request may be sent.
+    /// The comparison waits until the rate limit allows it to send this request.
     Budget(SyncAsk),
-    /// The other owner's response to this request.
+    /// The comparison waits for the other owner's response to this request.
     Answer(SyncAsk),
 }
 
-/// The due time in [`AntiEntropy::missing`] of a pair that is being compared.
+/// A placeholder for the due time of a comparison that is already running.
 const IN_PROGRESS: MonoUs = MonoUs::MAX;
 
 /// The anti-entropy state of this node.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
-    /// The pairs to compare, each with the lowest replication factor at which a keyspace is stored on both owners.
+    /// The (partition, other owner) pairs to compare, each with the lowest replication factor at which both nodes own
+    /// the partition.
     pairs: BTreeMap<Pair, u8>,
     due: BTreeSet<(MonoUs, Pair)>,
     demands: Demands,
-    /// Pairs where an owner missed writes that no hint covers. They are compared first, as soon as the other owner is
-    /// reachable, and stay listed until a comparison succeeds.
+    /// The (partition, other owner) pairs with missed writes that no hint covers. Anti-entropy compares them first, as
+    /// soon as the other owner is reachable, and until a comparison succeeds.
     missing: MissedWrites,
     drifting: BTreeSet<Pair>,
     disputes: Disputes,
@@ -183,7 +184,8 @@ impl Node {
         self.anti_entropy.last_write.retain(|partition, _| pairs.range(of(*partition)).next().is_some());
         let known: BTreeSet<Pair> = self.anti_entropy.pairs.keys().copied().collect();
         for pair in pairs.keys().filter(|pair| !known.contains(pair)) {
-            // Spread over a period, so that nodes that start together do not compare together.
+            // Start at a random point of the anti-entropy period, so that nodes that boot together do not compare
+            // together.
             let after = self.serial.random_below(self.limits.sync_period_ms * 1_000);
             self.anti_entropy.due.insert((step.now.mono_us + after, *pair));
         }
@@ -216,12 +218,12 @@ impl Node {
         }
     }
 
-    /// Whether a comparison of the pair is in progress.
+    /// Whether this node is comparing the given partition with the given owner.
     fn sync_is_running(&self, pair: Pair) -> bool {
         self.anti_entropy.running.values().any(|running| running.pair == pair)
     }
 
-    /// Schedules the pair's next periodic comparison one period from now, with jitter.
+    /// Schedules the next periodic comparison of a partition with one owner, one period from now, with jitter.
     fn sync_reschedule(&mut self, step: &Step<'_>, pair: Pair) {
         let period = self.limits.sync_period_ms * 1_000;
         let after = period - period / 8 + self.serial.random_below(period / 4);
@@ -232,7 +234,8 @@ impl Node {
     }
 
     fn sync_start(&mut self, step: &mut Step<'_>, pair: Pair, demanded: Option<u8>) {
-        // Without one of its plugins, this node's comparison would only report plugin drift.
+        // Postpone the comparison while this node lacks a resolver plugin: it would only report that the plugins
+        // differ.
         if demanded.is_none() && self.state.keyspaces.values().any(|keyspace| lacks_plugin(keyspace, step.resolve)) {
             return self.sync_reschedule(step, pair);
         }
@@ -287,7 +290,7 @@ impl Node {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // A handover receives no records, so it can't bring purged records back.
+            // A node that hands over a partition only sends records, so it can't get purged records back.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -422,7 +425,8 @@ impl Node {
                 left_out += record.versions().len();
                 continue;
             };
-            // Only installed plugins are checked for disputes: built-in resolvers are tested with each release.
+            // Track repeated repairs only for installed resolver plugins, to detect nondeterminism. Built-in resolvers
+            // are tested with each release.
             if policy.role.resolves_on_write() && self.state.plugins.contains_key(&policy.resolver) {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
@@ -481,7 +485,7 @@ impl Node {
         }
         running.remaining.is_refused |= !running.session.stored_all();
         let is_whole = running.remaining.demanded.is_some() && running.remaining.ages.is_empty();
-        // If the disk rejected some versions, scrub keeps distrusting the partition and has it compared again.
+        // Report the comparison to scrub only if the disk stored all received versions. Otherwise scrub must repeat it.
         if matches!(end, End::Clean | End::Repaired) && is_whole && !running.remaining.is_refused {
             let (partition, owner) = running.pair;
             self.scrub_compared(step, partition, owner);

@@ -6,11 +6,11 @@ use crate::model::time::MonoUs;
 /// the deficit is refilled.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Budget {
-    /// When the bucket will be full again.
+    /// When the token bucket will be full again.
     full_at: MonoUs,
 }
 
-/// The capacity of the token bucket, as time at the configured rate.
+/// The capacity of the token bucket, as the number of microseconds that it takes to fill.
 const BURST_US: u64 = 1_000_000;
 
 impl Budget {

@@ -27,7 +27,7 @@ use sweep::Sweep;
 #[derive(Debug)]
 struct Progress {
     phase: Phase,
-    /// When the next step may start.
+    /// The earliest time for the next step of this partition's move.
     at: MonoUs,
     records: u64,
     bytes: u64,
@@ -52,15 +52,17 @@ struct Incoming {
 #[derive(Debug)]
 struct Outgoing {
     progress: Progress,
-    /// For each replication factor: the owners that have received all local records of such keyspaces.
+    /// For each replication factor: the owners to which this node has sent all its records of keyspaces with that
+    /// factor.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
-    /// The handover waits for all jobs up to this one, as they may include writes that this node accepted as an owner.
+    /// The handover waits for all disk jobs up to this id, as they may include writes that this node accepted as an
+    /// owner.
     barrier: JobId,
     /// The records stay on disk until this time, although they were handed over.
     kept_until: Option<MonoUs>,
-    /// The keyspaces that the drop is limited to; `None`: the whole partition.
+    /// The keyspaces whose records this node deletes from the partition; `None`: all keyspaces.
     only: Option<KeyspaceFilter>,
-    /// The last job that was submitted before the drop started.
+    /// The last disk job that was submitted before this node started to delete the partition's records.
     drop_barrier: JobId,
 }
 
@@ -79,7 +81,7 @@ enum Survey {
     Known,
 }
 
-/// The purpose of a disk job.
+/// Why the code that moves partitions has submitted a disk job.
 #[derive(Clone, Copy, Debug)]
 enum JobPurpose {
     Survey,
@@ -87,7 +89,7 @@ enum JobPurpose {
         change: u64,
         partition: PartitionId,
     },
-    /// A flush that makes it durable that this node has reached this epoch.
+    /// A flush after which a power cut can't take this node back to before this epoch.
     Epoch(Epoch),
     Drop(PartitionId),
     CheckSpace,
@@ -99,14 +101,15 @@ enum JobPurpose {
 pub(crate) struct Moves {
     /// The id of the ring change in progress; zero: none.
     change: u64,
-    /// The epoch in which the current change entered its closing step: [`crate::cluster::Change::closing`].
+    /// The epoch in which the last partition of the current ring change switched to its new owners.
     closing: Option<Epoch>,
     /// The epoch of the latest drop of a keyspace that this node has yet to report as applied.
     unreported_drop: Option<Epoch>,
     /// The latest epoch that this node has flushed. The node reports only epochs that a power cut can't undo.
     durable: Epoch,
     flushing: bool,
-    /// The last job submitted before the latest change began or ended. No later job is a write accepted before that.
+    /// The last disk job submitted before the latest ring change began or ended. It bounds the writes accepted until
+    /// then.
     change_barrier: JobId,
     /// This node's partitions in the current or next ring, each with the lowest replication factor that makes it an
     /// owner.
@@ -118,7 +121,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The last job submitted before this node last lost ownership of data. The survey waits for it, to see all writes.
+    /// The last disk job submitted before this node last lost ownership of data. The search for unowned records waits
+    /// for this job, so that it sees all writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next proposal to the epoch log.
@@ -169,7 +173,8 @@ impl Node {
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
-            // Report the group that needs the most further comparisons.
+            // Keyspaces with different replication factors progress separately. Report those with the most owners left
+            // to compare.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, Way::In, &one.progress, worst.0, worst.1)
         });
@@ -189,7 +194,7 @@ impl Node {
         ins.chain(outs).chain(kept).collect()
     }
 
-    /// Whether all writes have finished that this node accepted before the current change began.
+    /// Whether this node has finished all writes that it accepted before the current ring change began.
     pub(crate) fn moves_is_drained(&self) -> bool {
         self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
@@ -215,7 +220,8 @@ impl Node {
         least.into_iter().map(group).collect()
     }
 
-    /// The partition's owners at replication factor `copies`, and how many must have the local records before the drop.
+    /// The partition's owners at replication factor `copies`, and how many must receive this node's records before it
+    /// deletes them.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -254,7 +260,7 @@ impl Node {
         }
         self.moves.owned = owned;
         self.moves_update_copies(now);
-        // Keep the records that this node owns again, unless their drop has started.
+        // Cancel the handover of records that this node owns again, unless it has already started to delete them.
         let Moves { owned, outs, kept, .. } = &mut self.moves;
         let is_left = |partition: &PartitionId, out: &mut Outgoing| {
             if out.progress.phase == Phase::Dropping {
@@ -269,8 +275,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Restarts the survey and the handovers if a keyspace's replication factor has changed, and with it the owners.
-    /// Running drops continue: [`KeyspaceFilter`] limits them to keyspaces that were handed over.
+    /// Restarts the handovers and the search for unowned records if a keyspace's replication factor has changed.
+    /// Running deletions continue: [`KeyspaceFilter`] limits them to keyspaces that were handed over.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -341,7 +347,8 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// The epoch that this node must flush before reporting it: that of a change's closing or of a keyspace drop.
+    /// The epoch that this node must make durable before it acknowledges the end of a ring change or the drop of a
+    /// keyspace.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -443,7 +450,8 @@ impl Node {
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
         if !self.sync_start_full(step, (partition, node), purpose) {
-            // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
+            // The transfer can't start yet, for example because anti-entropy is comparing this partition with the same
+            // owner.
             self.advance(way, partition, Phase::Waiting);
             self.moves_postpone(now, partition, way, None);
         }
@@ -483,7 +491,7 @@ impl Node {
     ) {
         let now = step.now.mono_us;
         let way = if purpose == Purpose::Fetch { Way::In } else { Way::Out };
-        // The comparison may belong to a change that has ended.
+        // Ignore the result of a comparison that the move no longer waits for, such as one from an earlier ring change.
         let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
             return;
         };
@@ -528,7 +536,7 @@ impl Node {
         let now = step.now.mono_us;
         match (purpose, outcome) {
             (JobPurpose::Survey, MoveOutcome::Surveyed(held)) => {
-                // If another survey became due while this one ran, it stays due.
+                // If a new listing of the stored partitions was requested while this listing ran, keep that request.
                 if self.moves.survey == Survey::Running {
                     self.moves.survey = Survey::Known;
                 }

@@ -26,7 +26,7 @@ use crate::replica::scrub::SUSPECTS_MAX;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// Maximum number of damaged records that wait to be fetched from the other owners. The next pass finds the rest.
+/// Maximum number of damaged records that wait to be fetched from the other owners. The next full scrub finds the rest.
 const DAMAGED_KEPT: usize = 1_024;
 /// The minimum bytes that a scan is charged against the rate limit, to account for its seek.
 const SCAN_BYTES_MIN: usize = 4 << 10;
@@ -36,15 +36,15 @@ const SCAN_BYTES_MIN: usize = 4 << 10;
 pub struct ScrubStats {
     /// Completed passes. A pass reads all records of this node once.
     pub passes: u64,
-    /// Partitions that the current pass has read.
+    /// The number of partitions that the running full scrub has read.
     pub partitions_done: u64,
     /// Partitions that this node owns.
     pub partitions: u64,
-    /// Partitions that an operator requested and that are not scanned yet.
+    /// The number of partitions that wait for a scrub that an operator requested.
     pub demanded: u64,
-    /// Records read.
+    /// The number of records that scrub has read.
     pub records: u64,
-    /// Bytes read.
+    /// The number of bytes that scrub has read.
     pub bytes: u64,
     /// Records that were found damaged, each once.
     pub damaged: u64,
@@ -108,10 +108,10 @@ struct Distrust {
 #[derive(Debug)]
 struct Restored {
     key: Key,
-    /// When all writes that were in flight at the restore have ended; [`MonoUs::MAX`] until this node knows its
-    /// partitions.
+    /// The time by which all writes that were in flight when the record was restored have ended. [`MonoUs::MAX`] until
+    /// this node knows its partitions.
     writes_end: MonoUs,
-    /// The final comparison of the record's partition with the other owners has started.
+    /// Whether the comparison with the other owners has started that verifies that the restored record lacks no write.
     is_compared: bool,
 }
 
@@ -121,10 +121,10 @@ pub(crate) struct Scrubber {
     owned: BTreeSet<PartitionId>,
     pass: Option<Pass>,
     next_pass: MonoUs,
-    /// The last partition of the previous pass; the next pass starts after it. It is random after a start, so that a
-    /// node that restarts often still scans all partitions.
+    /// The partition at which the previous full scrub ended; the next scrub starts after it. It is random after a boot,
+    /// so that a node that restarts often still scans all partitions.
     last_read: PartitionId,
-    /// Partitions that an operator requested, each with the next bucket to scan. They take priority over the pass.
+    /// Partitions that an operator wants scrubbed, each with the next bucket to scan. They precede the periodic scrub.
     requested: VecDeque<Place>,
     /// A scrub that an operator requested is in progress.
     operator_waits: bool,
@@ -143,10 +143,9 @@ pub(crate) struct Scrubber {
     stats: ScrubStats,
 }
 
-/// Queries for the rest of the node.
 impl Scrubber {
-    /// Creates the scrubber of a new process from the restored records that [`crate::replica::scrub::unsure`] found on
-    /// disk.
+    /// Creates the scrubber at startup. `restored` lists the records that were restored before the restart and may
+    /// still lack writes.
     pub(crate) fn new(restored: Vec<Key>) -> Self {
         let restored = restored.into_iter().map(|key| Restored { key, writes_end: MonoUs::MAX, is_compared: false });
         Self { restored: restored.collect(), ..Self::default() }
@@ -192,7 +191,6 @@ impl Scrubber {
     }
 }
 
-/// Events that the node reports.
 impl Scrubber {
     /// Recomputes the partitions that this node owns, after the ring or the keyspaces may have changed.
     fn cluster_changed(&mut self, node: &mut NodeContext<'_>) {
@@ -223,7 +221,8 @@ impl Scrubber {
         self.distrusted.retain(|partition, _| owned.contains(partition));
         let stays = |restored: &Restored| owned.contains(&restored.key.place(state.partition_bits).partition);
         let gone = self.restored.iter().filter(|restored| !stays(restored));
-        // If this node regains such a partition, it fetches it from the owners before it serves it.
+        // Stop verifying restored records of partitions that this node lost. If it regains one, it fetches all records
+        // again.
         self.complete.extend(gone.map(|restored| restored.key.clone()));
         self.restored.retain(stays);
         self.owned = owned;
@@ -269,7 +268,8 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // If the store failed to mark restored records as complete, they are compared again after a restart.
+            // If the store failed to mark restored records as verified, they are compared with the other owners again
+            // after a restart.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }
@@ -282,7 +282,8 @@ impl Scrubber {
                 let next = Some(bucket + 1).filter(|next| u32::from(*next) < BUCKETS);
                 self.scanned(node, place, &Scanned { next, ..Scanned::default() });
             }
-            // On any other disk error, cancel the operator's request and delay the pass.
+            // If a scan fails for a reason other than corruption, cancel any requested scrub and delay the periodic
+            // scrub.
             _ => {
                 self.requested.clear();
                 self.spend(node, SCAN_BYTES_MIN << 8);
@@ -311,8 +312,8 @@ impl Scrubber {
         }
     }
 
-    /// Advances the pass to `next_bucket`, or to the next partition if there is none. Returns `None` at the end of the
-    /// pass.
+    /// Advances a full scrub to `next_bucket`, or to the next partition if that is `None`. Returns `None` when all
+    /// partitions are scanned.
     fn pass_after(&self, pass: Pass, next_bucket: Option<u16>) -> Option<Pass> {
         if let Some(bucket) = next_bucket {
             return Some(Pass { next: Place { bucket, ..pass.next }, ..pass });
@@ -363,7 +364,6 @@ impl Scrubber {
     }
 }
 
-/// State changes that several events and tasks share.
 impl Scrubber {
     /// Starts to compare the bucket's partition with all other owners. Until that ends, their versions replace this
     /// node's in the bucket.
@@ -376,8 +376,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Records the start of a distrusted partition's comparisons: with the remaining owners, or with all if none
-    /// remain.
+    /// Notes that a partition with corrupt data is being compared with the owners that it still has to be compared
+    /// with. If none are listed, lists all other owners.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
@@ -390,8 +390,8 @@ impl Scrubber {
         }
     }
 
-    /// Trusts a partition again after it was compared with all other owners. Its restored records whose final
-    /// comparison had started are then complete.
+    /// Marks a partition as intact after it was compared with all other owners. Restored records that waited for this
+    /// comparison then count as verified.
     fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         self.distrusted.remove(&partition);
         let bits = node.state.partition_bits;

@@ -26,32 +26,34 @@ use confirm::Confirming;
 
 /// The value of [`TombstoneGc::purge_at`] while a purge job runs.
 const IN_PROGRESS: MonoUs = MonoUs::MAX;
-/// The number of recent epochs for which this node remembers its clock on entering them.
+/// The number of recent epochs for which this node remembers the time (its HLC) at which it entered them.
 const ENTERED_KEPT: usize = 4;
 
-/// Why a node is not yet listed as drained of the epoch before the previous one.
+/// Why tombstone GC does not yet list a node as drained: free of writes and hints that are two or more epochs old.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The process was admitted after the epoch, so it does not know the timestamps of the node's writes in it.
+    /// The node restarted after the epoch that it has to report, so it does not know the timestamps of its writes in
+    /// that epoch.
     RecentlyStarted,
-    /// The node still coordinates writes of the epoch or an earlier one.
+    /// The node still coordinates writes from the epoch that it has to report, or from an earlier epoch.
     Writes,
-    /// The node keeps a hint of the epoch or an earlier one for this owner.
+    /// The node still stores a hint for this owner from the epoch that it has to report, or from an earlier epoch.
     Hints(NodeId),
-    /// The node's store failed.
+    /// The node's store failed while the node checked it for old hints.
     Store,
-    /// The node has proposed `Drained`, or is about to. The epoch log has not applied the entry yet.
+    /// The node has no old writes or hints left, but the epoch log has not applied its `Drained` report yet.
     Proposed,
 }
 
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// The next epoch that the node has to report as drained, and what delays the report; `None`: no report is due.
+    /// The next epoch of which the node has to report that no writes or hints are left, and what delays the report.
+    /// `None`: no report is due.
     pub undrained: Option<(Epoch, Undrained)>,
-    /// Partitions that the node has to compare and confirm before their GC watermark can advance.
+    /// The number of partitions whose GC watermark waits for this node to compare them with their other owners.
     pub confirming: u32,
     /// Partitions that the node has not yet purged up to their GC watermark.
     pub purging: u32,
@@ -67,14 +69,15 @@ enum LoadState {
     Loaded,
 }
 
-/// The progress of this node's next `Drained` report.
+/// The progress of this node's next report that it has no writes or hints left from an old epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
-    /// The next check may start at this time.
+    /// The node waits until this time before it checks for writes and hints of old epochs.
     Idle(MonoUs),
-    /// A disk job checks for hints of the epoch.
+    /// A disk job checks whether this node still stores hints from the epoch that it wants to report as finished.
     Checking,
-    /// The node is drained up to this watermark, and proposes that until the epoch log applies it.
+    /// The node has no writes or hints left up to this watermark, and reports that until the epoch log applies the
+    /// report.
     Done(Watermark),
 }
 
@@ -82,21 +85,22 @@ enum Drain {
 enum Task {
     /// Load from disk the watermark up to which each partition was purged.
     LoadWatermarks,
-    /// Treat this epoch as closed locally: all writes that this node accepted before it applied the closing have ended.
+    /// Note that this node has finished all writes that it accepted before it began to refuse late writes of this
+    /// epoch.
     Close(Epoch),
-    /// Find out whether this node is drained.
+    /// Check whether this node still coordinates writes or stores hints up to this watermark.
     Drain(Watermark),
     /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
     /// Compare the next partitions with their other owners, so that their GC watermarks can advance.
     Compare,
-    /// Flush the records that the comparisons received.
+    /// Flush to disk the records that tombstone GC's comparisons received from other owners.
     Flush,
-    /// Propose the pending `Drained`, `Rid` and `Confirm` entries to the epoch log.
+    /// Propose this node's pending tombstone GC reports (`Drained`, `Rid` and `Confirm`) to the epoch log.
     Propose,
 }
 
-/// The purpose of a disk job.
+/// Why tombstone GC has submitted a disk job.
 #[derive(Clone, Debug)]
 enum JobPurpose {
     Watermarks,
@@ -111,18 +115,19 @@ pub(crate) struct TombstoneGc {
     load_state: LoadState,
     /// The watermark up to which this node has purged each partition.
     purged: BTreeMap<PartitionId, Watermark>,
-    /// Closed epochs whose earlier writes may still be running here, each with the last job submitted before it was
-    /// closed.
+    /// Epochs that are closed to late writes, each with the last disk job submitted before the closing. Jobs up to that
+    /// one may still write versions of the epoch.
     closings: VecDeque<(Epoch, JobId)>,
-    /// The latest epoch that the epoch log has closed.
+    /// The latest epoch of which no member has writes or hints left, according to the epoch log.
     closed_in_log: Epoch,
-    /// The latest closed epoch for which all writes have ended that this node accepted before the closing.
+    /// The latest epoch for which this node both refuses late writes and has finished all writes that it accepted
+    /// earlier.
     closed: Epoch,
     /// The epoch in which this process was granted its incarnation.
     granted: Option<Epoch>,
     /// The latest epochs that this node entered, each with the node's clock at that moment.
     entered: VecDeque<(Epoch, Hlc)>,
-    /// This node has promised to create no timestamp and accept no hint at or below this clock.
+    /// This node has promised tombstone GC to create no timestamp, and to accept no hint, at or below this timestamp.
     promised_clock: Hlc,
     drain: Drain,
     undrained_reason: Undrained,
@@ -130,10 +135,10 @@ pub(crate) struct TombstoneGc {
     changes: u64,
     confirming: BTreeMap<PartitionId, Confirming>,
     due: BTreeSet<(MonoUs, PartitionId)>,
-    /// Partitions that were compared with all other owners and wait for a flush.
+    /// Partitions that were compared with all other owners, and whose received records are not flushed to disk yet.
     unflushed: BTreeSet<PartitionId>,
     unflushed_since: MonoUs,
-    /// Partitions that were compared and flushed, and whose `Confirm` the epoch log has not applied yet.
+    /// Partitions that are compared and flushed, until the epoch log applies this node's `Confirm` report for them.
     flushed: BTreeSet<PartitionId>,
     flushing: bool,
     /// Tombstone GC waits for this node to report that it has deleted the partitions that it does not own.
@@ -191,7 +196,7 @@ impl TombstoneGc {
         self.purging.remove(&partition);
     }
 
-    /// This node's clock when it entered the first remembered epoch after `epoch`.
+    /// This node's HLC at the moment when it left `epoch`, or a later reading if that moment is no longer remembered.
     fn clock_after(&self, epoch: Epoch) -> Option<Hlc> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
     }
@@ -216,8 +221,8 @@ impl Node {
         self.gc.load_state == LoadState::Loaded
     }
 
-    /// Whether late copies of this version are refused. Either its epoch is closed, so all its writes are already on
-    /// disks, or its timestamp comes from a clock that was set back.
+    /// Whether this node refuses a late copy of `version`. It does if all writes of the version's epoch are known to be
+    /// on disks already, or if the timestamp comes from a clock that was set back.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [self.state.closed(), self.gc.purged(partition)];
         watermarks
@@ -225,25 +230,26 @@ impl Node {
             .any(|watermark| version.epoch <= watermark.epoch || !causal && version.written <= watermark.clock)
     }
 
-    /// A new write to the partition must have a timestamp above this clock.
+    /// The timestamp that a new write to the partition must exceed, so that it is newer than all purged tombstones.
     pub(crate) fn timestamp_lower_bound(&self, partition: PartitionId) -> Hlc {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
 
-    /// This node creates timestamps and accepts hints only above this clock.
+    /// The timestamp that this node's new writes and accepted hints must exceed, as it has promised tombstone GC.
     pub(crate) fn promised_clock(&self) -> Hlc {
         self.gc.promised_clock.max(self.state.closed().clock)
     }
 
-    /// The epoch up to which this node has purged a partition; `None` unless that is the partition's GC watermark.
-    /// Without it the partition can't be compared with other owners.
+    /// The epoch up to which this node has purged a partition's tombstones. Returns `None` until the purge has caught
+    /// up with the GC watermark, because anti-entropy can't compare the partition before then.
     pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
         let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
         let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
         is_current.then_some(purged)
     }
 
-    /// Whether all writes have ended that this node accepted before it applied the closing of this epoch.
+    /// Whether this node refuses late writes of `epoch`, and has finished all writes that it accepted before it began
+    /// to refuse them.
     pub(crate) fn has_closed(&self, epoch: Epoch) -> bool {
         self.gc.closed >= epoch
     }
@@ -293,7 +299,7 @@ impl Node {
         }
     }
 
-    /// The epoch that this node has to report as drained next, if any.
+    /// The next epoch, if any, of which this node has to report that it has no writes or hints left.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
@@ -387,12 +393,14 @@ impl Node {
         entries
     }
 
-    /// Whether this node has to propose `Rid`: tombstone GC waits for it, and it stores only records that it owns.
+    /// Whether this node must now report (`Rid`) that it stores only records that it owns, because tombstone GC waits
+    /// for that.
     fn gc_is_rid_due(&self) -> bool {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// The reason, if any, why this process can never report that it is drained of this epoch.
+    /// The reason, if any, why this process can never report to tombstone GC that its writes and hints of `epoch` have
+    /// ended.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -416,7 +424,8 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // Hints that arrive during the disk's check must have a later timestamp too.
+        // Raise the minimum timestamp of new hints first, so that it also covers hints that arrive while the disk job
+        // runs.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
         self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
@@ -426,8 +435,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // Hints of later epochs may have timestamps from slower clocks, so report a clock below the lowest of
-                // them.
+                // Hints of later epochs may have timestamps from slow clocks, so the reported watermark must stay below
+                // the lowest timestamp of any stored hint.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -467,7 +476,7 @@ impl Node {
         match outcome {
             GcOutcome::Purged { removed, next: Some(after) } => {
                 self.gc.removed += removed;
-                // Continue with the next batch, unless the partition is being dropped.
+                // Purge the next batch of tombstones, unless this node is deleting the whole partition.
                 if !self.moves.is_dropping(partition, 0) {
                     self.purge(step, Purge { after: after.clone(), ..purge });
                 }

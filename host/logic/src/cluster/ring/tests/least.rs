@@ -12,7 +12,8 @@ struct Arc {
     cost: i64,
 }
 
-/// The fewest slots that must change their owner to get from `old` to any zone-spread ring with the loads of `new`.
+/// The fewest replicas that must move to turn `old` into any ring that is spread over zones and gives each node as many
+/// replicas as `new`.
 pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     let index = |node: &NodeId| layout.nodes.binary_search(node).ok();
     let rows = |ring: &Ring| -> Vec<Vec<usize>> {
@@ -28,7 +29,8 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Finds a cycle that saves moves and keeps all loads and the zone spread. Its steps are (partition, node, enters).
+/// Finds a cycle of replica reassignments that saves moves, and keeps each node's replica count and the spread over
+/// zones. Each step is (partition, node, whether the node becomes an owner).
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);
@@ -64,7 +66,7 @@ fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) ->
     Some(cycle.into_iter().filter_map(|arc| step(&arcs[arc])).collect())
 }
 
-/// The arcs of some negative cycle.
+/// Returns the arcs of a cycle with negative total cost, if the graph has one.
 fn bellman_ford(points: usize, arcs: &[Arc]) -> Option<Vec<usize>> {
     let mut distance = vec![0i64; points];
     let mut parent = vec![usize::MAX; points];

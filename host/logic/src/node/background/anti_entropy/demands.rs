@@ -31,7 +31,7 @@ impl Demands {
         self.0.retain(|demand| stays(&demand.pair));
     }
 
-    /// The index and earliest start time of each queued comparison whose pair is `ready`.
+    /// The queue index and earliest start time of each queued comparison that the predicate `ready` accepts.
     pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
         let all = self.0.iter().enumerate().filter(move |(_, demand)| ready(&demand.pair));
         all.map(|(index, demand)| (index, demand.not_before))
@@ -54,8 +54,8 @@ impl Demands {
 }
 
 impl Node {
-    /// Whether an on-demand comparison of the pair can leave the queue: it can start, or the other owner is
-    /// unreachable. It stays queued during a purge or another comparison of the pair, as those end soon.
+    /// Whether a queued comparison can start, or can fail because the other owner is unreachable. It stays queued while
+    /// its partition is purged or already compared with that owner, as both end soon.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

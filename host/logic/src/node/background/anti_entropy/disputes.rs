@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of keys that are tracked.
 const KEYS_MAX: u64 = 512;
-/// A record is disputed after it arrived this many times. A few repeats are normal: an owner that has just joined, or
-/// lost its disk, gets the same record from several owners.
+/// Owners are taken to disagree on a record after anti-entropy has received it this many times. A few repeats are
+/// normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
 const TIMES_MIN: u32 = 5;
 /// A key is forgotten if its record does not arrive again within this many anti-entropy periods.
 const PERIODS: u64 = 4;
@@ -65,7 +65,7 @@ impl Node {
         self.anti_entropy.disputes.0.values().filter(lasts).map(|received| received.key.clone()).collect()
     }
 
-    /// The disputed keys that no earlier call has returned.
+    /// Returns the keys on which owners keep disagreeing despite anti-entropy. Each key is returned only once.
     pub fn take_disputed_keys(&mut self) -> Vec<Key> {
         let disputed = self.anti_entropy.disputes.0.values_mut().filter(|received| received.is_disputed());
         let news = disputed.filter(|received| !received.is_reported);

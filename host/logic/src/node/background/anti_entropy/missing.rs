@@ -11,10 +11,10 @@ use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The pairs with missed writes, and when each is compared next ([`IN_PROGRESS`] during its comparison).
+/// The (partition, other owner) pairs with missed writes, and when anti-entropy compares each pair next.
 ///
-/// A node that is down may cause thousands, and every step of this node needs the next one. So `due` sorts them by time
-/// for each owner.
+/// One node that is down may cause thousands of pairs, and the event loop needs the earliest at every step. So `due`
+/// sorts them by time for each owner.
 #[derive(Debug, Default)]
 pub(super) struct MissedWrites {
     at: BTreeMap<Pair, MonoUs>,
@@ -68,7 +68,7 @@ impl Node {
         }
     }
 
-    /// The next pair with missed writes whose other owner is reachable, and when its comparison is due.
+    /// The next (partition, reachable owner) pair to compare because of missed writes, and when that comparison is due.
     pub(super) fn sync_missing_next(&self) -> Option<(MonoUs, Pair)> {
         let running = |pair: Pair| self.anti_entropy.running.values().any(|running| running.pair == pair);
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
@@ -79,7 +79,7 @@ impl Node {
         self.anti_entropy.missing.due.iter().filter(|(owner, _)| self.is_linked(**owner)).filter_map(of).min()
     }
 
-    /// Clears a pair's mark for missed writes if its comparison succeeded. Otherwise schedules a retry after a pause.
+    /// Handles the end of a comparison that had to repair missed writes. If it failed, schedules a retry after a pause.
     pub(super) fn sync_missing_ended(&mut self, now: MonoUs, pair: Pair, succeeded: bool) {
         let again = now + self.limits.hint_retry_ms * 1_000;
         if self.anti_entropy.missing.at.get(&pair) != Some(&IN_PROGRESS) {
@@ -105,8 +105,8 @@ impl Node {
         self.anti_entropy.drifting.iter().filter(|pair| self.anti_entropy.pairs.contains_key(pair)).count() as u64
     }
 
-    /// Restarts the ordinary comparisons of a partition, because they may already have passed a bucket that scrub has
-    /// since distrusted.
+    /// Restarts a partition's anti-entropy comparisons, because they may already have passed a bucket in which scrub
+    /// has since found corruption. Comparisons for moves and tombstone GC continue.
     pub(crate) fn sync_restart_partition(&mut self, step: &Step<'_>, partition: PartitionId) {
         let of = |(tag, running): (&Tag, &Running)| {
             (running.pair.0 == partition && running.purpose.is_none()).then_some(*tag)

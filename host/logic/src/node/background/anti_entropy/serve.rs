@@ -16,10 +16,10 @@ use alloc::vec::Vec;
 #[derive(Debug)]
 pub(super) struct ServedRequest {
     peer: NodeId,
-    /// The initiator's tag, which the response repeats.
+    /// The id that the requesting owner gave its request. The response repeats it.
     tag: Tag,
     root: u128,
-    /// The number of unfinished writes. The read in `then` starts after the last one.
+    /// The number of received versions that are still being written. The disk read in `then` waits for all of them.
     left: usize,
     then: Option<Work>,
     /// The request belongs to a partition move, so this node flushes its store before it responds.
@@ -79,7 +79,8 @@ impl Node {
         self.sync_read(step, own, work);
     }
 
-    /// Returns the response if the request is refused or shows plugin drift. `None`: the request needs the disk.
+    /// Returns the response to an anti-entropy request that needs no disk access: a refusal, or a report that the
+    /// owners' resolver plugins differ.
     fn answer_at_once(
         &mut self,
         resolve: &dyn Resolve,
@@ -96,7 +97,7 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::RingMismatch));
         }
         let shared = self.copies_shared_with(range.partition, peer);
-        // A former owner may hand over its records, but only to a node that owns all keyspaces in the range.
+        // A former owner may hand over its records, but only to a node that owns them in all the compared keyspaces.
         let hands_over = || {
             let mine = self.state.copies_at(self.me, range.partition);
             range.age == Age::Any && mine.is_some_and(|mine| mine <= range.copies_min)
@@ -153,7 +154,8 @@ impl Node {
             Found::Sketches(_) | Found::Differences { .. } | Found::Failed => SyncAnswer::Refused(SyncRefused::Store),
         };
         if served.is_move {
-            // The initiator may delete its copy, or rely on this node's. So this node's copy must survive a power cut.
+            // Flush before responding: during a move the requesting node relies on this node's copy, and may delete its
+            // own.
             self.anti_entropy.served.insert(own, ServedRequest { answer: Some(answer), ..served });
             let job = self.new_job(JobFor::Sync(own));
             step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));

@@ -46,7 +46,7 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.check_at) = (until, now);
         }
-        // A partition whose drop failed keeps its old deadline, and is not retained a second time.
+        // If deleting a handed-over partition failed, it keeps its old deadline and gets no second retention period.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
@@ -90,8 +90,8 @@ impl Moves {
 }
 
 impl Node {
-    /// The first replication factor whose handover of the partition is incomplete, with the owners that have not
-    /// received it.
+    /// The lowest replication factor for which too few owners have received this node's records of the partition, and
+    /// the owners that lack them.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -138,7 +138,8 @@ impl Node {
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
-        // Wait for the survey: this node may have lost more keyspaces of a partition since the handover.
+        // Wait until the stored partitions are listed: this node may have lost more keyspaces of a partition since its
+        // handover.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
         if !is_known || is_busy || self.is_departing() {
@@ -183,24 +184,26 @@ impl Node {
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // This node may own the partition again. It can't be compared before a purge has stored its watermark.
+            // If this node owns the deleted partition again, a purge must store its GC watermark before anti-entropy
+            // can compare it.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // Survey again: a running survey may still list the partition, or this node lost more of it during the
-            // drop.
+            // List the stored partitions again: a running listing may still include the deleted partition, or this node
+            // lost more of the partition's keyspaces during the deletion.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // The survey relies on the digests. If those were wrong, some records may remain, so survey again.
+            // Stored partitions are listed from the digests. If the digests were wrong, records may remain, so list
+            // them again.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);
     }
 
-    /// Handles a survey's result: schedules a handover for each stored (partition, replication factor) that this node
-    /// does not own.
+    /// Takes the list of (partition, replication factor) pairs found on disk, and schedules a handover for each pair
+    /// that this node does not own.
     pub(crate) fn surveyed(&mut self, now: MonoUs, held: Vec<(PartitionId, u8)>) {
         let barrier = self.serial.last_job();
         let Moves { owned, outs, kept, .. } = &mut self.moves;

@@ -11,13 +11,13 @@ use core::mem::take;
 /// The progress of deleting the records of dropped keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// The number of dropped keyspaces when the latest pass was scheduled.
+    /// The number of dropped keyspaces when their deletion was last scheduled. A higher count schedules it again.
     dropped: u32,
-    /// When the next batch is due; `None`: no batch is scheduled.
+    /// When the next batch of records is deleted; `None`: no deletion is scheduled.
     at: Option<MonoUs>,
-    /// A disk job is deleting a batch.
+    /// Whether a disk job is deleting a batch of records of a dropped keyspace.
     is_running: bool,
-    /// The key at which the next batch starts.
+    /// The key at which the deletion of dropped keyspaces continues.
     from: Bytes,
 }
 
@@ -28,8 +28,8 @@ impl Sweep {
 }
 
 impl Node {
-    /// Schedules a sweep and a report if a keyspace was dropped. Earlier drops count too after a restart, as their
-    /// records may remain on disk.
+    /// If a keyspace was dropped, schedules the deletion of its records and an acknowledgement to the epoch log. After
+    /// a restart, earlier drops count too, as their records may remain on disk.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {

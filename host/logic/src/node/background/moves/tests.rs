@@ -232,7 +232,7 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     let (mut cluster, keys) = narrowing();
     cluster.apply(&Entry::Change { request: ChangeRequest::Leave { node: NodeId(4), dead: false }, seen: None });
     cluster.apply_due();
-    // Node 4 drops in batches, and surveys its disk between them.
+    // Node 4 deletes its records in batches, and lists its stored partitions between the batches.
     for _ in 0..100 {
         cluster.advance(100);
         complete_drops(&mut cluster, false);
@@ -248,7 +248,8 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     check_that_owners_have(&cluster, first, 9_000);
 }
 
-/// Runs a pending change that takes some of `keys` from node 4 during another drop. Checks that node 4 hands them over.
+/// Applies a ring or keyspace change that takes some of `keys` from node 4 while it deletes other records. Checks that
+/// node 4 hands these keys over.
 fn check_lost_keys_are_handed_over(mut cluster: TestCluster, keys: &[Key]) {
     cluster.apply_due();
     for _ in 0..100 {

@@ -110,7 +110,7 @@ impl Scrubber {
                 fetch.is_reliable |= serves_reads;
                 fetch.found.push(record);
             }
-            // The record is damaged on that owner too, so there is no copy to wait for.
+            // The responding owner's copy is damaged too, so stop waiting for that owner.
             ReadOutcome::Refused(Refused::DamagedRecord) => {
                 fetch.is_reliable |= serves_reads;
                 fetch.unanswered.remove(&from);
@@ -127,8 +127,8 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // If no owner that serves reads responded and no copy was found, the record stays damaged, and reads report
-        // that. The next pass retries.
+        // Finding no copy proves nothing unless an owner with the whole partition has responded. The record then stays
+        // damaged, reads of it fail, and the next full scrub retries.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }

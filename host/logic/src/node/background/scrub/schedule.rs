@@ -16,13 +16,14 @@ enum Task {
     GiveUpFetch(Tag),
     /// Fetch the first queued damaged record from the other owners.
     StartFetch,
-    /// Compare a partition, because it holds distrusted records.
+    /// Compare a partition with its other owners, because the local records may be corrupt.
     Compare(PartitionId),
-    /// Compare the partition of the next restored record, because all writes that the record may lack have ended.
+    /// Verify the next restored record by comparing its partition with the other owners, now that writes in flight have
+    /// ended.
     CompareRestored,
-    /// Mark restored records as complete in the store.
+    /// Persist that restored records were verified to lack no write.
     TrustComplete,
-    /// Check whether the first suspect bucket is really damaged.
+    /// Reread a bucket that looked damaged in a scan, to rule out a concurrent write as the cause.
     CheckSuspect,
     /// Scan records, starting at this bucket.
     Scan(Place),
@@ -39,7 +40,7 @@ impl Scrubber {
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
-        // Restored records are sorted by `writes_end`.
+        // Restored records are sorted by the time at which they can be verified, so the first match is due first.
         let restored = self.restored.iter().find(|restored| !restored.is_compared);
         let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });
@@ -47,8 +48,8 @@ impl Scrubber {
         late.chain(fetch).chain(compare).chain(compare_restored).chain(trust).chain(read)
     }
 
-    /// The next disk read, by priority: suspect buckets, an operator's request, the periodic pass. Only one read runs
-    /// at a time.
+    /// The scrubber's next disk read. Buckets that looked damaged come first, then scrubs that an operator requested,
+    /// then the periodic scrub. Only one read runs at a time.
     fn next_read(&self, limits: &Limits) -> Option<Due<Task>> {
         if self.jobs.values().any(|work| matches!(work, ScrubWork::Scan { .. } | ScrubWork::Check { .. })) {
             return None;

@@ -76,7 +76,7 @@ fn a_pass_respects_the_rate_limit() {
     let mut cluster = equal(&Limits { scrub_bytes_per_second: 4 << 10, ..limits() });
     cluster.nodes.get_mut(&NodeId(2)).unwrap().0.scrub.next_pass = 0;
     cluster.advance(8_000);
-    // Each partition costs 4 KiB at least, and one second's worth is free.
+    // The rate limit charges at least 4 KiB for each partition, and allows an initial burst of one second.
     let done = stats(&cluster, 2).partitions_done;
     assert!((7..=10).contains(&done), "{done} partitions");
     cluster.advance(10_000);
@@ -137,7 +137,8 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
     assert!([2, 3].iter().all(|id| holds_all(&cluster, *id)) && cluster.are_equal());
 }
 
-/// Otherwise no node could fetch the partition from this owner, and the dead owner could never be replaced.
+/// If a restore waited for a dead owner, the damaged partition could not be fetched, so that owner could never be
+/// replaced.
 #[test]
 fn a_restore_does_not_wait_for_a_dead_owner() {
     let mut cluster = equal(&limits());
