@@ -120,7 +120,7 @@ impl Disk {
         self.state.lock().unwrap()
     }
 
-    /// The ports of an owner that uses this disk as its store and caches.
+    /// The dependencies of a disk job, with this test disk as the store and the caches.
     pub(crate) fn ports<'a>(&'a self, resolve: &'a dyn Resolve) -> Ports<'a> {
         Ports {
             store: self,
@@ -270,11 +270,11 @@ pub(crate) enum FakeResolver {
     Fail,
     /// Every result has a row index that is out of range.
     Nonsense,
-    /// Returns one verdict too few, or a merge that keeps no version.
+    /// The resolver returns one verdict too few, or a merge that keeps no version.
     Short,
-    /// This node has no plugins.
+    /// Simulates a node that lacks the resolver plugin.
     Missing,
-    /// This node has no memory for a plugin instance.
+    /// Simulates a node that has no memory for a plugin instance.
     NoSpace,
 }
 

@@ -26,27 +26,27 @@ pub enum Message {
         tag: Tag,
         key: Key,
         version: Version,
-        /// The dots that the version supersedes.
+        /// The dots of the older versions that this write supersedes.
         superseded: Context,
         /// Set for a client's write, as opposed to a repair. The owner rejects it if the record has a later timestamp.
         fresh: bool,
-        /// The timestamp of the fresh write is final, because a majority stored it. The owner must merge the write even
-        /// if the record has a later timestamp.
+        /// The timestamp of this client write is final, because a majority stored the write. The owner must merge it
+        /// even if the record has a later timestamp.
         ordered: bool,
-        /// The digest of the coordinator's ring in the version's epoch. Only checked for fresh writes, because a
+        /// The digest of the coordinator's ring in the version's epoch. Only checked for client writes, because a
         /// repaired version may be older than any known ring.
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
-        /// If a data type operation produced the version: the receipt that the owner stores with the version.
+        /// For the result of a data type operation: the id that the owner stores with it, to deduplicate retries.
         receipt: Option<ReceiptId>,
     },
-    /// The coordinator of a retry asks an owner whether it has a receipt for a data type operation. The answer is
-    /// [`Message::Written`]. See `node::requests::dedup`.
+    /// The coordinator of a retried data type operation asks an owner whether it has already stored that operation. The
+    /// answer is [`Message::Written`]. See `node::requests::dedup`.
     Dedup {
         tag: Tag,
         key: Key,
-        /// Identifies the operation.
+        /// The id under which owners record the operation for deduplication.
         id: ReceiptId,
         /// The timestamp of the retry. The owner promises not to apply any attempt with an earlier timestamp.
         claim: Hlc,
@@ -58,7 +58,7 @@ pub enum Message {
         owner: NodeId,
         key: Key,
         version: Version,
-        /// The dots that the version supersedes.
+        /// The dots of the older versions that the hinted write supersedes.
         superseded: Context,
         /// The digest of the coordinator's ring in the version's epoch.
         ring_digest: RingDigest,
@@ -71,7 +71,6 @@ pub enum Message {
     Read {
         tag: Tag,
         key: Key,
-        /// The coordinator's epoch.
         epoch: Epoch,
         /// The digest of the coordinator's ring in `epoch`.
         ring_digest: RingDigest,
@@ -83,7 +82,6 @@ pub enum Message {
     /// The coordinator reads a page of records from an owner.
     List {
         tag: Tag,
-        /// The coordinator's epoch.
         epoch: Epoch,
         /// The digest of the coordinator's ring in `epoch`.
         ring_digest: RingDigest,
@@ -165,14 +163,13 @@ pub enum WriteOutcome {
         counter: u64,
         /// The state of the data type after the operation.
         state: Bytes,
-        /// The dots of the versions that the operation started from, in the store and in the quorum read. The new
-        /// version replaces those versions.
+        /// The dots that the new version supersedes: all versions in the local store and in the quorum read.
         superseded: Context,
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
     /// The answer to [`Message::Dedup`]: the dot of a version that contains the operation, and the owner's record.
-    /// `None`: the owner has no receipt for the operation.
+    /// `None`: the owner has no deduplication entry for the operation.
     DedupAnswer(Option<(Dot, Record)>),
     /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),
@@ -255,8 +252,8 @@ pub enum Refused {
     /// The owner's stored record is corrupt. The owner will restore it from the other owners.
     #[error("its record of the key is damaged")]
     DamagedRecord,
-    /// Tombstone GC has closed the write's epoch. All writes of that epoch are already on the owners' disks, so this
-    /// message is a delayed duplicate.
+    /// Tombstone GC no longer admits writes from this write's epoch. All writes of that epoch are already on the
+    /// owners' disks, so this message is a delayed duplicate.
     #[error("the write belongs to an epoch that tombstone GC has closed")]
     Closed,
     #[error("its hints for other nodes have reached their limit")]

@@ -49,7 +49,7 @@ pub struct Item {
 /// Declares [`OperationKind`] from one row for each kind.
 macro_rules! kinds {
     ($($kind:ident: $name:literal, $right:ident, $level:expr;)*) => {
-        /// An [`Operation`] without its arguments, as metrics, rights and the audit log distinguish operations.
+        /// The type of an [`Operation`], without its arguments. Metrics, access rights and the audit log use it.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum OperationKind { $($kind,)* }
 
@@ -90,7 +90,7 @@ kinds! {
     Watch: "watch", Read, QUERIES_LEVEL;
 }
 
-/// The data that an operation reads or writes.
+/// The keys that an operation reads or writes.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
     /// One key, with the value or plugin input that the client sent for it.
@@ -101,15 +101,15 @@ pub enum Target<'a> {
     Items(&'a [Item]),
 }
 
-/// One key or span of an operation: the unit of rate limits and of the audit log.
+/// One key or key range that an operation accesses. Rate limits and the audit log count these accesses.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a> {
     /// The kind of the operation. An item of a batch counts as a put or a delete.
     pub kind: OperationKind,
     pub keyspace: KeyspaceId,
-    /// `None` for a span.
+    /// `None` if the operation reads a key range.
     pub key: Option<&'a Key>,
-    /// The size of the key and of its value or plugin input. Zero for a span.
+    /// The size of the key plus its value or plugin input. Zero for a key range.
     pub bytes: usize,
 }
 
@@ -149,7 +149,7 @@ impl Operation {
         }
     }
 
-    /// The key, if the operation has exactly one.
+    /// The operation's key, if it accesses exactly one key.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         match self.target() {
@@ -168,7 +168,7 @@ impl Operation {
         }
     }
 
-    /// Calls `visit` for each key or span of the operation.
+    /// Calls `visit` for each key or key range that the operation accesses.
     pub fn for_each_access<'a>(&'a self, mut visit: impl FnMut(Access<'a>)) {
         match self.target() {
             Target::Key(key, payload) => visit(Access::of_key(self.kind(), key, payload)),
@@ -179,7 +179,7 @@ impl Operation {
         }
     }
 
-    /// The size of all keys, values, span boundaries and contexts that the operation holds in memory.
+    /// The size of all keys, values, range bounds and causal contexts that the operation holds in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let mut bytes = match self.target() {

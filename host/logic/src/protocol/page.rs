@@ -21,12 +21,12 @@ pub struct Span {
     pub start: Bytes,
     /// The exclusive upper bound.
     pub end: Bytes,
-    /// Whether to read in descending order. Only valid for a span within one partition key.
+    /// Whether to read in descending order. Only valid for a key range within one partition key.
     pub reverse: bool,
 }
 
 impl Span {
-    /// The span of the sort keys `from..to` under the partition key of `key`. `None`: no upper bound.
+    /// The range of the sort keys `from..to` under the partition key of `key`. `None`: no upper bound.
     #[must_use]
     pub fn of_sort_keys(key: &Key, partition_bits: u8, from: &[u8], to: Option<&[u8]>) -> Self {
         let key = Key { sort_key: Bytes::new(), ..key.clone() };
@@ -41,7 +41,7 @@ impl Span {
         }
     }
 
-    /// The span of all records of a keyspace in one partition.
+    /// The key range that covers all records of a keyspace in one partition.
     #[must_use]
     pub fn of_partition(keyspace: KeyspaceId, partition: PartitionId) -> Self {
         let (start, end) = partition.engine_keys();
@@ -58,20 +58,20 @@ impl Span {
         self.start >= self.end
     }
 
-    /// Whether the engine key is within the span's bounds and belongs to its keyspace.
+    /// Whether the engine key is within this key range and belongs to the range's keyspace.
     #[must_use]
     pub fn contains(&self, engine_key: &[u8]) -> bool {
         let keyspace = engine_key.get(4..8).is_some_and(|bytes| bytes == self.keyspace.0.to_be_bytes());
         keyspace && self.start[..] <= *engine_key && *engine_key < self.end[..]
     }
 
-    /// The boundary directly after a key, in reading direction.
+    /// The range bound from which a read continues directly after a key, in ascending or descending order.
     #[must_use]
     pub fn after(&self, engine_key: &[u8]) -> Bytes {
         if self.reverse { Bytes::copy_from_slice(engine_key) } else { [engine_key, &[0]].concat().into() }
     }
 
-    /// Splits the span at a boundary into the part that is read first and the rest.
+    /// Splits the key range at `boundary`. The half that is read first is returned first.
     #[must_use]
     pub fn split(&self, boundary: &Bytes) -> (Self, Self) {
         let lower = Self { end: boundary.clone(), ..self.clone() };
@@ -79,7 +79,7 @@ impl Span {
         if self.reverse { (upper, lower) } else { (lower, upper) }
     }
 
-    /// Returns the boundary that comes first in reading direction. `None` stands for the end of the span.
+    /// Returns whichever of two bounds a read of this key range reaches first. `None` stands for the range's end.
     #[must_use]
     pub fn nearest(&self, one: Option<Bytes>, other: Option<Bytes>) -> Option<Bytes> {
         match (one, other) {
@@ -97,7 +97,7 @@ pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
     Some(8 + engine_key.get(8..)?.windows(2).position(ends)? + 2)
 }
 
-/// The exclusive upper bound of all engine keys with the partition key of `engine_key`. The argument needs no sort key.
+/// The exclusive upper bound of all engine keys that have the same partition key as `engine_key`.
 #[must_use]
 pub fn after_partition_key(engine_key: &[u8]) -> Option<Bytes> {
     partition_key_end(engine_key).map(|end| prefix_end(&engine_key[..end]))
@@ -143,7 +143,7 @@ pub struct Listed {
     pub key: Key,
     /// The versions that a get would return. Their values are empty if the client requested only keys.
     pub versions: Vec<Version>,
-    /// In causal keyspaces: the context of this read.
+    /// In causal keyspaces: the causal context that a later write of this key sends back.
     pub context: Option<Context>,
     /// The total size of the values of all versions, even if the values are omitted.
     pub value_bytes: u64,
@@ -183,7 +183,7 @@ pub struct Row {
     pub engine_key: Bytes,
     /// The [`fingerprint`] of the record and its key.
     pub print: u64,
-    /// The record, tombstones included.
+    /// The stored record, including its tombstones.
     pub record: Record,
 }
 
@@ -195,7 +195,7 @@ pub struct Page {
     /// The indices in [`PageAsk::known`] of the records that the owner did not find. The owner has a different record
     /// or none for those keys, or they are beyond `stop`.
     pub missing: Vec<u32>,
-    /// The boundary at which the owner stopped reading. `None`: the page reaches the end of the span.
+    /// The key bound at which the owner stopped reading. `None`: the owner read the requested range to its end.
     pub stop: Option<Bytes>,
 }
 
@@ -248,8 +248,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // The next partition key usually hashes to another bucket. Within the same bucket, it must not sort before
-            // `end`.
+            // A different partition key usually hashes to another bucket. If the bucket is the same, the longer
+            // partition key must sort at or after `end`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

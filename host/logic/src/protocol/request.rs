@@ -67,16 +67,16 @@ impl Request {
         self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
     }
 
-    /// The lowest feature level at which a node honours every part of the request.
+    /// The lowest feature level at which a node honours every option of the request.
     ///
     /// An older release ignores the fields that it does not know. So a node forwards a request only to a node of at
-    /// least this level. The pattern names every field, so a new option does not compile without its level.
+    /// least this level. The destructuring below names every field, so a new option does not compile without its level.
     #[must_use]
     pub fn level(&self) -> u32 {
         let Self {
             operation,
             session,
-            // The first release has these options.
+            // Every release supports these options, so they need no feature level.
             quorum: _,
             durability: _,
             deadline_ms: _,
@@ -85,11 +85,11 @@ impl Request {
             context: _,
             sloppy: _,
             node_confirms: _,
-            // `ttl_ms` carries the same lifetime for the first release.
+            // A node that ignores `expires_ms` gets the same lifetime from `ttl_ms`.
             expires_ms: _,
-            // The first release finds a retry by its request id, and a request id always selects the same owner.
+            // A node that ignores `retried` still detects a retry by its request id, which always selects one owner.
             retried: _,
-            // The connection only attributes the failures of a plugin, and does not change the outcome.
+            // The connection id only shows which client made a plugin fail. It does not change the result.
             connection: _,
         } = self;
         operation.kind().level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })

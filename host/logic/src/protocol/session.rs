@@ -10,9 +10,9 @@ use crate::model::time::Hlc;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Maximum number of keys that a session lists.
+/// The maximum number of keys whose timestamps a session token tracks.
 pub const KEYS_MAX: usize = 16;
-/// The encoded size of an entry: a key's hash, one bit that marks a write, and a timestamp.
+/// The size of one entry of a session token: a key's hash, one bit that marks a write, and a timestamp.
 const ENTRY_BYTES: usize = 12;
 /// One read in 4 billion gets another key's timestamp by a hash collision. That read may time out, but is never stale.
 const HASH_BITS: u32 = 36;
@@ -25,9 +25,9 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 /// What one client has read and written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Session {
-    /// The least recently used key comes first.
+    /// The keys that the session tracks, the least recently used first.
     entries: Vec<Entry>,
-    /// The latest timestamp of a written key that is no longer listed, rounded up.
+    /// The latest timestamp among the written keys that were evicted from the session, rounded up.
     evicted: u32,
 }
 
@@ -71,15 +71,15 @@ impl Session {
         }
     }
 
-    /// The latest timestamp that the session saw of a key, if the key is listed.
+    /// The latest timestamp that the session has seen for `key`, if the session still tracks that key.
     #[must_use]
     pub fn latest(&self, key: &Key) -> Option<Hlc> {
         let hash = hash(key);
         self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
     }
 
-    /// The read quorum that the session needs instead of the requested quorum `asked`. In both, `None` means the
-    /// keyspace's R. `key` is `None` for a page read.
+    /// The read quorum that the session guarantees need, given the client's quorum `asked`. `None` as `asked` or as the
+    /// result means the keyspace's R. `key` is `None` for a range or a scan.
     #[must_use]
     pub fn read_quorum(
         &self,
@@ -96,11 +96,11 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // The keyspace's R follows changes of N, so prefer it if it is large enough.
+        // Prefer the keyspace's R if it overlaps every write quorum, because R adapts when N changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 
-    /// The timestamp that a read of this key must reach, and that a write must exceed.
+    /// The session's timestamp for `key`: a read must not return anything older, and a write must be newer.
     #[must_use]
     pub fn timestamp_min(&self, state: &State, key: &Key) -> Hlc {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)

@@ -7,7 +7,7 @@ use crate::protocol::page::{Listed, Show, Span};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// One request of a watcher.
+/// One long poll by which a watching client requests the changes of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Poll {
     /// The watched keys.
@@ -25,7 +25,7 @@ pub struct Poll {
 /// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The changes that another owner must replay if `source` is lost.
+    /// Which changes another owner must resend if the watcher loses the owner that it follows.
     pub since: Since,
     /// The change log that the watcher follows. `None`: the watcher has not polled yet.
     pub source: Option<Source>,
@@ -40,7 +40,7 @@ impl Cursor {
         Self { since: if existing { Since::Ever } else { Since::Now }, source: None, pass: None }
     }
 
-    /// Whether the watcher follows an owner, and has all existing keys that it requested.
+    /// Whether the watch is established: it follows an owner, and any initial read of existing keys is complete.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         matches!(self.since, Since::Watermark(_))
@@ -50,22 +50,22 @@ impl Cursor {
 /// Which changes a watcher may lack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
-    /// The changes after the watcher's first poll.
+    /// The watcher needs only the changes after its first poll.
     Now,
     /// All changes: the watcher needs every existing key.
     Ever,
-    /// The changes after this epoch, a GC watermark. All owners have the writes up to it, and accept no further ones.
+    /// The watcher may lack changes after this GC watermark. All owners have the earlier writes, and accept no more.
     Watermark(Epoch),
 }
 
-/// A position in the change log of one process.
+/// A watcher's position in an owner's change log, the in-memory list of recently written keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Source {
-    /// The followed owner.
+    /// The owner whose change log the watcher follows.
     pub node: NodeId,
     /// The owner's incarnation. A restart loses the change log.
     pub incarnation: Incarnation,
-    /// The first entry that the watcher has not received.
+    /// The first entry of the change log that the watcher has not received.
     pub position: u64,
 }
 
@@ -74,8 +74,8 @@ pub struct Source {
 pub struct Pass {
     /// The engine key at which the next page starts.
     pub from: Vec<u8>,
-    /// The pass reads the keys of the change log before this position. `None`: the pass is a replay, which scans the
-    /// store.
+    /// The change log position before which changed keys are read. `None`: the owner scans its store for changes, and
+    /// does not use the change log.
     pub upto: Option<u64>,
     /// The value of [`Cursor::since`] after the last page.
     pub then: Since,
@@ -92,7 +92,7 @@ pub struct Polled {
     pub reset: bool,
     /// There may be more changes, so the next poll should not wait.
     pub more: bool,
-    /// Bytes that a replay has read from the store, for the rate limit of scans.
+    /// The bytes that the owner scanned in its store to find changes. They count towards the rate limit of scans.
     pub replayed_bytes: u64,
 }
 

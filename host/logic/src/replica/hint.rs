@@ -158,7 +158,7 @@ fn removal(id: &HintId) -> Change {
     Change::Delete { table: Table::Hints, key: id.engine_key() }
 }
 
-/// Changes that wait for [`flush`].
+/// Stores and deletes of hints that [`flush`] will commit as one batch.
 #[derive(Default)]
 struct Waiting<'a> {
     batch: Batch,

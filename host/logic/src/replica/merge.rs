@@ -58,14 +58,14 @@ struct Candidate {
 struct Slot {
     policy: Policy,
     keyspace: KeyspaceId,
-    /// The index of the first job that writes this record.
+    /// The index of the first job in the group commit that writes this record.
     first: usize,
     /// The stored versions before the merge, ordered by dot.
     before: Vec<Row>,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
     superseded: Context,
-    /// Whether this group added superseded dots.
+    /// Whether this group commit added to the record's superseded dots.
     superseded_grew: bool,
     changed: bool,
     jobs: Vec<usize>,
@@ -74,7 +74,7 @@ struct Slot {
     failed: Option<Refused>,
     /// The stored versions with their values, loaded on first use.
     stored: Option<Vec<Version>>,
-    /// The receipts of the operations that this group adds to the record.
+    /// The deduplication entries of the data type operations that this group commit applies to the record.
     receipts: Vec<Receipt>,
 }
 
@@ -85,7 +85,7 @@ pub struct MergeStats {
     pub conflicts: u64,
     /// Conflicts for which the resolver gave no valid verdict, so that all siblings were kept.
     pub unresolved: u64,
-    /// Records written.
+    /// The number of records that the commit wrote.
     pub written: u64,
 }
 
@@ -108,7 +108,7 @@ pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, 
     (outcomes, stats)
 }
 
-/// Like [`merge_writes`], but also returns the committed conflicts that shadow plugins should resolve too.
+/// Like [`merge_writes`], but also returns the resolved conflicts, so that resolvers on trial can repeat them.
 pub fn merge_writes_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
@@ -117,7 +117,7 @@ pub fn merge_writes_shadowed(
     let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
-        // Retry each job alone, because some may still fit. For example, a new key must not block a delete.
+        // Retry each write alone: some may fit on the full disk. For example, a new key must not block a delete.
         stats = MergeStats::default();
         let mut durability = Durability::Os;
         for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
@@ -130,13 +130,13 @@ pub fn merge_writes_shadowed(
             stats += its;
             trials.extend(tried);
         }
-        // One fsync makes all retried jobs durable. It takes no longer than an fsync for a single job.
+        // A single fsync makes all the retried writes durable.
         commit_as(ports.store, durability, Batch::new(), &mut outcomes);
     }
     (outcomes, stats, trials)
 }
 
-/// Merges the jobs and commits them in one batch, without retries.
+/// Merges a group of writes into their records and commits them in one batch, without retries.
 fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut slots: BTreeMap<Vec<u8>, Slot> = BTreeMap::new();
@@ -231,7 +231,7 @@ impl Slot {
             },
         };
         if copies.is_none() {
-            // Every record must count in a digest, and an unknown keyspace has no digests to compare.
+            // Refuse writes to an unknown keyspace: it has no anti-entropy digests in which the record could count.
             failed = Some(Refused::UnknownKeyspace);
         }
         let candidates = meta.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
@@ -260,7 +260,7 @@ impl Slot {
         self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
-    /// Adds the job's version to the record, and keeps the receipt of the operation that produced the version.
+    /// Adds a write's version to the record. For a data type operation, also adds its deduplication entry.
     fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         let outcome = self.admit(i, job, dots);
         if let (Some(id), WriteOutcome::Stored) = (job.receipt, &outcome) {
@@ -269,7 +269,7 @@ impl Slot {
         outcome
     }
 
-    /// Validates the job's version, adds it to the candidates, and removes the versions that it supersedes.
+    /// Validates a write's version, adds it to the record, and removes the versions that it supersedes.
     fn admit(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
         if !job.version.is_intact() {
             return WriteOutcome::Refused(Refused::Damaged);
@@ -311,7 +311,7 @@ impl Slot {
         }
     }
 
-    /// The highest counter of the job's node and incarnation, in the record or in the job's causal context.
+    /// The highest dot counter of the writing node's incarnation, in the record or in the write's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -344,7 +344,7 @@ impl Slot {
         self.changed = true;
     }
 
-    /// Keeps only the version at index `row`.
+    /// Resolves a conflict by keeping only the winning version, at index `row`.
     fn keep(&mut self, row: usize) {
         let only = self.candidates.swap_remove(row);
         if self.policy.causal {
@@ -359,7 +359,7 @@ impl Slot {
         self.candidates.push(only);
     }
 
-    /// Refuses the jobs if a client's write would exceed [`SIBLINGS_MAX`].
+    /// Refuses this record's writes if one is from a client and the siblings would exceed [`SIBLINGS_MAX`].
     fn limit_siblings(&mut self) {
         if self.from_client && self.candidates.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);
@@ -389,7 +389,7 @@ impl Slot {
         Ok(Some(record.with_superseded(&self.superseded)))
     }
 
-    /// Returns the candidates with their values. Reads missing values from the store.
+    /// Returns the record's surviving versions with their values. Reads missing values from the store.
     fn versions(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Vec<Version>, Refused> {
         if self.stored.is_none() && self.candidates.iter().any(|c| c.fresh.is_none()) {
             self.stored = Some(read(ports.store, key)?.into_versions());
@@ -417,8 +417,8 @@ impl Slot {
     }
 }
 
-/// Resolves the conflicts of a group. A metadata resolver is called once for all its conflicts, and a value resolver
-/// once for each conflict.
+/// Resolves the conflicts of a group commit. A resolver that needs only metadata is called once for all its conflicts.
+/// A resolver that needs values is called once for each conflict.
 fn resolve_conflicts(
     ports: Ports<'_>,
     jobs: &[WriteJob],

@@ -18,7 +18,7 @@ use core::ops::ControlFlow;
 
 mod sweep;
 
-/// The maximum number of records that one job of a drop scans, so that it does not delay writes for long.
+/// The maximum number of records that one job scans to delete a partition, so that writes are not delayed for long.
 const DROP_RECORDS_MAX: usize = 1_024;
 /// A background job on the writer thread stops scanning after this many bytes of records.
 pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
@@ -29,11 +29,11 @@ pub struct Moving {
     pub partition: PartitionId,
     pub way: Way,
     pub phase: Phase,
-    /// The number of owners with which the comparison is complete.
+    /// The number of owners with which this node has finished comparing the moving partition.
     pub compared: u8,
     /// The number of owners with which the partition must be compared.
     pub needed: u8,
-    /// Records that were sent or received.
+    /// The number of records that the move has sent or received.
     pub records: u64,
     /// The approximate number of bytes sent and received.
     pub bytes: u64,
@@ -59,14 +59,14 @@ pub enum Phase {
     Comparing(NodeId),
     /// This node is syncing the fetched records to disk.
     Flushing,
-    /// This node has all records, and waits for the epoch log to record that.
+    /// This node has fetched all records of the partition, and waits for the epoch log to confirm the transfer.
     Held,
-    /// The owners have all of this node's records. This node keeps its copy for a while, in case it regains the
-    /// partition.
+    /// This node has handed all records of the partition to the owners. It keeps its copy for a while, in case it
+    /// regains the partition.
     Kept,
-    /// The local copy is queued for deletion.
+    /// This node's copy of the partition is queued for deletion.
     Due,
-    /// This node is deleting its copy.
+    /// This node is deleting its copy of the partition.
     Dropping,
 }
 
@@ -89,13 +89,13 @@ impl Phase {
 /// The reason why a move has stalled. The node retries the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MoveError {
-    /// This node has no stream to an owner. Only gossip decides whether that owner is down.
+    /// This node has no connection to an owner. Only gossip decides whether that owner is down.
     #[error("this node has no connection to {0}; it tries again")]
     Unreachable(NodeId),
     /// The comparison with an owner was refused, or its connection broke.
     #[error("the comparison with {0} was refused or interrupted; this node tries again")]
     Failed(NodeId),
-    /// Some records were not stored.
+    /// The receiver of the moving partition did not store some records.
     #[error("some records were not taken by {0} or this node: a disk is full or fails, or a clock is wrong")]
     Partial(NodeId),
     /// The other node resolves conflicts with another version of the plugin.
@@ -190,14 +190,14 @@ fn drop_part(
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     if only.is_none() {
-        // Delete the purge mark with the first records, so that a partly dropped partition does not count as purged.
+        // Delete tombstone GC's progress marker first, so that a partly dropped partition does not count as purged.
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
-    // The contributions of damaged records could not be subtracted, so reset what remains of the digests.
+    // A damaged record can't be subtracted from the partition's digests, so reset the digests to zero.
     let left = reset_deltas(ports, partition, |keyspace| is_dropped(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;

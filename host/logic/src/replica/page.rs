@@ -67,7 +67,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// The key at which the span's keyspace continues after `met`, a record of another keyspace.
+/// The engine key to seek to after `met`, a record of another keyspace, to reach the requested keyspace again.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];

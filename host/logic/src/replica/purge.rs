@@ -2,9 +2,9 @@
 //!
 //! [`crate::node`] decides what to purge and when. `docs/design/tombstones.md` explains why deleted data can't return.
 //!
-//! A purge follows the tombstone index ([`crate::index::tombstones`]) in small batches, without an fsync. If a power
-//! cut brings tombstones back, it also reverts the purge mark, so the purge runs again. A partition without a purge
-//! mark is scanned completely.
+//! A purge follows the tombstone index ([`crate::index::tombstones`]) in small batches, without an fsync. Each
+//! partition stores a *purge mark* with its progress. If a power cut brings tombstones back, it also reverts the mark,
+//! so the purge runs again. A partition without a mark is scanned completely.
 
 use crate::index::digest::{self, Delta};
 use crate::index::metadata::RecordMeta;
@@ -81,11 +81,11 @@ struct Part<'a> {
 
 /// What a purge does with a record.
 enum Verdict {
-    /// The record is a tombstone of this epoch, and is purged.
+    /// The record is a tombstone, and is purged. The field is the tombstone's epoch.
     Purged(Epoch),
-    /// The record is a tombstone of this epoch, and waits for a later watermark.
+    /// The record is a tombstone whose epoch, given here, the GC watermark has not reached yet.
     Deferred(Epoch),
-    /// The record is not a tombstone, or its keyspace is not purged.
+    /// The record stays: it is not a tombstone, or its keyspace never purges tombstones.
     Kept,
     /// The record can't be decoded, or its keyspace is unknown.
     Unknown,
@@ -130,7 +130,7 @@ impl Part<'_> {
             let value = self.ports.store.get(Table::Records, engine_key)?.unwrap_or_default();
             bytes += value.len();
             let engine_key = key.slice_ref(engine_key);
-            // A deferred tombstone needs only the index entry of its own epoch.
+            // A tombstone that can't be purged yet keeps only the index entry for its own epoch.
             let done = match self.visit(&engine_key, &value) {
                 Verdict::Purged(_) | Verdict::Kept => true,
                 Verdict::Deferred(its_epoch) => its_epoch != epoch,
@@ -168,7 +168,7 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
-    /// Decides what to do with a record, and adds its deletion to the batch if the watermark covers it.
+    /// Decides whether to purge a record. Adds its deletion to the batch if the GC watermark covers it.
     fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Verdict {
         let Some(keyspace) = Key::from_engine_key(engine_key).map(|key| key.keyspace) else { return Verdict::Kept };
         if !self.purge.keyspaces.contains(&keyspace) {

@@ -37,13 +37,13 @@ pub const QUARANTINE: &[u8] = &[0x80];
 /// and the value is empty.
 const UNSURE: u8 = 6;
 
-/// The maximum number of damaged records that one check reports. The next pass finds the rest.
+/// The maximum number of damaged records that scrub reports for a bucket at once. The next scrub finds the rest.
 pub const DAMAGED_MAX: usize = 64;
 
-/// After this many bytes of records, a scan stops at the end of the current bucket.
+/// After this many bytes of records, a scrub job stops scanning at the end of the current bucket.
 pub const SCAN_BYTES_MAX: u64 = 256 << 10;
 
-/// The maximum number of suspect buckets that one scan reports, so that a wiped disk is checked in small steps.
+/// The maximum number of mismatching buckets that one scrub job reports, so that a wiped disk is checked in steps.
 pub const SUSPECTS_MAX: usize = 64;
 
 /// Runs one disk job of a scrub.
@@ -82,7 +82,7 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// The change that deletes the unsure marks of a dropped partition.
+/// The change that deletes a dropped partition's markers of records that were restored but not yet compared.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }
@@ -155,7 +155,7 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         ControlFlow::Continue(())
     });
     if let Err(error) = done {
-        // The next pass scans the buckets before the error again.
+        // Discard this job's results. The next scrub scans its buckets again.
         return unreadable(&error, bucket);
     }
     let last = scanned.next.map_or(BUCKETS as u16 - 1, |next| next - 1);

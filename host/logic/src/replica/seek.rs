@@ -14,7 +14,7 @@ pub(crate) fn prefix_of(engine_key: &[u8]) -> Option<u64> {
     engine_key.first_chunk().map(|prefix| u64::from_be_bytes(*prefix))
 }
 
-/// The keyspace of a prefix.
+/// Extracts the keyspace id from the first 8 bytes of an engine key.
 pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }

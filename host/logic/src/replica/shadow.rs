@@ -21,20 +21,20 @@ pub use typed::Called;
 
 mod typed;
 
-/// The maximum number of samples for one keyspace. The newest samples are kept.
+/// The maximum number of example conflicts that are kept for one keyspace's shadow plugin. The oldest are evicted.
 pub const SAMPLES_MAX: usize = 16;
-/// The maximum number of samples for all keyspaces together.
+/// The maximum number of example conflicts that are kept for all keyspaces together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
-/// The maximum number of versions in a sample.
+/// The maximum number of versions that an example conflict shows.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
-/// The maximum number of bytes that a sample shows of a merged value.
+/// The maximum number of bytes of a merged value that an example conflict shows.
 pub const SAMPLE_BYTES_MAX: usize = 64;
 
-/// Resolved conflicts of one keyspace, which its shadow plugin should resolve too.
+/// Resolved conflicts of one keyspace, which its shadow plugin (a plugin on trial) should resolve for comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trial {
     pub keyspace: KeyspaceId,
-    /// The active plugin and the candidate.
+    /// The keyspace's active plugin, and the shadow plugin that is compared with it.
     pub shadow: Shadow,
     resolved: Resolved,
 }
@@ -52,17 +52,17 @@ enum Resolved {
 /// The result of a [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// The number of conflicts that the candidate received.
+    /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// The number of conflicts that the candidate resolved differently.
+    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// The latest conflicts that the candidate resolved differently.
+    /// The latest conflicts that the shadow plugin resolved differently from the active plugin.
     pub samples: Vec<Sample>,
-    /// The candidate's error. A failure applies to all conflicts of the trial.
+    /// The error if the shadow plugin failed. It applies to all conflicts of the call.
     pub failure: Option<ResolveError>,
 }
 
-/// A conflict that the active resolver and the candidate resolve differently.
+/// An example of a conflict that the active resolver and the shadow resolver on trial resolve differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub key: Key,
@@ -73,13 +73,13 @@ pub struct Sample {
     pub versions_all: usize,
     /// The merged value, if the active resolver produced one.
     pub active: Option<SampleValue>,
-    /// The merged value, if the candidate produced one.
+    /// The merged value, if the shadow resolver produced one.
     pub candidate: Option<SampleValue>,
-    /// The time when the sample was recorded, in milliseconds since 1970.
+    /// The time when this conflict was recorded, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// The metadata of a conflicting version, and the verdicts of both plugins.
+/// The metadata of a conflicting version, and whether the active and the shadow resolver keep it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SampleVersion {
     pub dot: Dot,
@@ -92,7 +92,7 @@ pub struct SampleVersion {
     pub digest: u64,
     /// Whether the active resolver keeps this version.
     pub active: bool,
-    /// Whether the candidate would keep this version.
+    /// Whether the shadow resolver would keep this version.
     pub candidate: bool,
 }
 
@@ -105,17 +105,17 @@ pub struct SampleValue {
     pub head: Bytes,
 }
 
-/// The keyspace's shadow, if it is running and was set up for the plugin `active`.
+/// The plugin on trial in a keyspace, if the trial is running and compares it with the plugin `active`.
 fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
 
-/// Collects the trials of one commit.
+/// Collects the conflicts of one commit that shadow plugins should resolve for comparison.
 #[derive(Debug)]
 pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// Trials of value resolvers and data types. Each has a single conflict.
+    /// The calls of value resolvers and data types for shadow plugins to repeat, one conflict per entry.
     by_value: Vec<Trial>,
 }
 
@@ -124,7 +124,7 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Adds a conflict that `active` resolved from metadata, if the keyspace has a shadow.
+    /// Adds a conflict that the plugin `active` resolved from metadata, if the keyspace has a plugin on trial.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -143,12 +143,12 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Adds a conflict that `active` resolved from values, if the keyspace has a shadow.
+    /// Adds a conflict that the plugin `active` resolved from values, if the keyspace has a plugin on trial.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Adds an operation that the data type `active` applied, if the keyspace has a shadow.
+    /// Adds an operation that the data type `active` applied, if the keyspace has a plugin on trial.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -159,7 +159,7 @@ impl<'a> TrialCollector<'a> {
 }
 
 impl Trial {
-    /// Creates a trial for a merge by a value resolver. Returns `None` if the keyspace has no running shadow.
+    /// Captures a merge by a value resolver, for the plugin on trial to repeat. `None` if no trial is running.
     #[must_use]
     pub fn by_value(
         shadows: &Shadows,
@@ -188,7 +188,7 @@ impl Trial {
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
         match &self.resolved {
-            // One version takes 45 bytes across all columns.
+            // The metadata of one version takes 45 bytes in the resolver's columnar input.
             Resolved::Metadata { keys, conflicts, .. } => {
                 keys.iter().map(of_key).sum::<usize>() + conflicts.nodes.len() * 45
             }
@@ -200,7 +200,7 @@ impl Trial {
         }
     }
 
-    /// The last conflict, with the active resolver's verdict. Returns `None` for a trial of a data type.
+    /// The last of these conflicts, with the active resolver's verdict. `None` if the plugin is a data type.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {
@@ -213,7 +213,7 @@ impl Trial {
         }
     }
 
-    /// Runs the candidate, and compares its results with those of the active plugin.
+    /// Runs the shadow plugin, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
         let found = match &self.resolved {
@@ -288,8 +288,8 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 }
 
 impl Sample {
-    /// Builds a sample of one conflict. For a row, `kept` returns whether the active resolver and the candidate keep
-    /// it.
+    /// Builds the example of one conflict. For a version's index, `kept` returns whether the active resolver and the
+    /// shadow resolver keep that version.
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
@@ -319,7 +319,7 @@ impl Sample {
         Self { active: value(active), candidate: value(candidate), ..sample }
     }
 
-    /// A sample that has only its key.
+    /// An example conflict for `key`, with no versions or values yet.
     fn of(key: &Key) -> Self {
         // Copy the key, because a slice would keep the whole message buffer alive.
         let copied = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -335,33 +335,33 @@ impl SampleValue {
     }
 }
 
-/// The results of all trials since this process started, by keyspace.
+/// The results of comparing shadow plugins with active plugins since this process started, by keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
 
-/// The accumulated results of one keyspace's trials.
+/// The accumulated results of comparing one keyspace's shadow plugin with its active plugin.
 #[derive(Clone, Debug)]
 pub struct TrialReport {
-    /// The active plugin and the candidate.
+    /// The keyspace's active plugin, and the shadow plugin that is compared with it.
     pub shadow: Shadow,
     pub stats: TrialStats,
-    /// The candidate's most recent error.
+    /// The shadow plugin's most recent error.
     pub failure: Option<String>,
-    /// Conflicts that the two plugins resolved differently, oldest first.
+    /// Conflicts that the active and the shadow plugin resolved differently, oldest first.
     pub samples: VecDeque<Sample>,
 }
 
-/// Counts the conflicts of a keyspace's trials by result.
+/// Counts a keyspace's conflicts by how its shadow plugin handled them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrialStats {
-    /// Conflicts that the candidate received.
+    /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// Conflicts that the candidate resolved differently.
+    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// Conflicts in calls in which the candidate failed.
+    /// The number of conflicts on which the shadow plugin failed.
     pub failures: u64,
-    /// Conflicts that were skipped because the queue was full, the candidate had just failed, or this node lacks the
-    /// plugin.
+    /// The number of conflicts that were skipped because the queue was full, or because the shadow plugin had just
+    /// failed or is missing on this node.
     pub dropped: u64,
 }
 
@@ -373,8 +373,8 @@ impl TrialReport {
 }
 
 impl TrialLog {
-    /// Starts a report for each new pair of active plugin and candidate, and deletes the reports of pairs that have
-    /// ended.
+    /// Starts a report for each new pair of active and shadow plugin. Deletes the reports of pairs that are no longer
+    /// compared.
     pub fn set_shadows(&mut self, shadows: &Shadows) {
         self.0.retain(|keyspace, report| shadows.get(keyspace).is_some_and(|shadow| report.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
@@ -382,7 +382,7 @@ impl TrialLog {
         }
     }
 
-    /// Adds the result of a trial to its keyspace's report. Ignores the result if the shadow has changed or ended.
+    /// Adds a shadow plugin's result to the keyspace's report, unless that plugin's trial has changed or ended.
     pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
         let Some(report) = self.report(trial) else { return };
         report.stats.conflicts += findings.conflicts;
@@ -397,7 +397,7 @@ impl TrialLog {
         self.evict_samples();
     }
 
-    /// Counts a trial that was dropped without running the candidate.
+    /// Counts conflicts that were skipped without running the shadow plugin.
     pub fn record_dropped(&mut self, trial: &Trial) {
         if let Some(report) = self.report(trial) {
             report.stats.dropped += trial.conflicts();
@@ -417,7 +417,7 @@ impl TrialLog {
         self.0.get_mut(&trial.keyspace).filter(|report| report.shadow.is_like(&trial.shadow))
     }
 
-    /// Evicts samples from the keyspace that has the most, so that one keyspace can't displace the samples of the
+    /// Evicts example conflicts from the keyspace that has the most, so that one keyspace can't displace those of the
     /// others.
     fn evict_samples(&mut self) {
         while self.0.values().map(|report| report.samples.len()).sum::<usize>() > SAMPLES_OF_ALL_MAX {

@@ -55,7 +55,7 @@ pub enum SyncAction {
 /// How a session ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// There was no difference.
+    /// The two owners already had equal records.
     Clean,
     /// The session repaired every difference that it found.
     Repaired,
@@ -87,15 +87,15 @@ impl End {
 /// Counters of one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SessionStats {
-    /// The number of round trips.
+    /// The number of round trips between the two owners.
     pub steps: u32,
     /// The approximate number of bytes sent and received.
     pub bytes: u64,
-    /// Records sent.
+    /// The number of records sent to the peer.
     pub sent: u64,
-    /// Records received.
+    /// The number of records received from the peer.
     pub received: u64,
-    /// Buckets that differed.
+    /// The number of buckets whose digests differed between the two owners.
     pub buckets: u32,
 }
 
@@ -108,22 +108,22 @@ pub struct Session {
     steps_max: u32,
     /// The local digests, kept until the peer has answered the root request.
     local_digests: BucketDigests,
-    /// Buckets to compare by sketches: they differ, and both owners have records in them.
+    /// Buckets that differ and have records on both owners. They are compared by sketches (digests of key slices).
     plan: VecDeque<u16>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
-    /// The buckets from `plan` that are being sketched.
+    /// The buckets, taken from `plan`, that the current round trip compares.
     page: Vec<u16>,
-    /// The peer's fingerprints for the buckets in which it may still lack records.
+    /// The peer's lists of record fingerprints, for the buckets in which the peer may still lack records.
     lists: Vec<List>,
-    /// The engine key up to which the peer was sent what it lacks in `lists`. `None` until `wants` has been derived
-    /// from `lists`.
+    /// The engine key up to which this node has sent the records that the peer lacks. `None` until this node has
+    /// compared the peer's `lists` with its own records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
     /// The engine key up to which this node has received the records in `wants`.
     received_upto: Bytes,
-    /// Whether an answer was too small for all records that changed when the peer merged them.
+    /// Whether the size limit cut off an answer before it had all the records that the peer's merge had changed.
     truncated: bool,
     /// For each bucket, how often it was compared again because a wanted record changed during the session.
     replaced: BTreeMap<u16, u8>,
@@ -138,7 +138,7 @@ pub struct Session {
     refused: usize,
     /// The number of versions in the peer's last answer.
     offered: usize,
-    /// The number of consecutive answers of which the local disk stored nothing.
+    /// The number of consecutive answers from the peer whose records the local disk all refused.
     failed_merges: u32,
 }
 
@@ -148,7 +148,7 @@ enum Way {
     Pull,
 }
 
-/// The queues of buckets that are transferred whole, without sketches. All pushes precede the pulls.
+/// The queues of buckets that are transferred whole, without a comparison. All pushes precede the pulls.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
     /// Buckets to send, in ascending order.
@@ -160,15 +160,15 @@ struct Bulk {
 }
 
 impl Bulk {
-    /// The buckets of the next page.
+    /// The direction and the buckets of the next bulk transfer request.
     fn page(&self) -> Option<(Way, Vec<u16>)> {
         let (way, queue) = if self.push.is_empty() { (Way::Pull, &self.pull) } else { (Way::Push, &self.push) };
         let buckets: Vec<u16> = queue.iter().take(PAGE_BUCKETS).copied().collect();
         (!buckets.is_empty()).then_some((way, buckets))
     }
 
-    /// Removes the buckets that a page has completed from the queue of `way`. If `more` is set, the transfer resumes
-    /// after `next`.
+    /// Removes the fully transferred buckets from the push or pull queue. If `more` is set, the transfer resumes after
+    /// the engine key `next`.
     fn advance(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
@@ -179,13 +179,13 @@ impl Bulk {
     }
 }
 
-/// The maximum number of buckets in one page of sketches or records. The size limit may end the page earlier.
+/// The maximum number of buckets that one request compares or transfers. The size limit may allow fewer.
 const PAGE_BUCKETS: usize = 64;
-/// The approximate maximum of fingerprints in one request. More records would not fit into the answer.
+/// The approximate maximum of records that one request fetches by fingerprint. More would not fit into the answer.
 const WANTS_MAX: usize = 4_096;
 /// A bucket that keeps changing is compared this many times, and then fetched whole.
 const ATTEMPTS_MAX: u8 = 4;
-/// The session gives up after this many consecutive answers of which the local disk stored nothing.
+/// The session gives up when the local disk refuses all records of this many consecutive answers from the peer.
 const FAILED_MERGES_MAX: u32 = 16;
 
 impl Session {
@@ -251,13 +251,13 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // For a fetch, only local refusals count. The previous owners may refuse records because their disks stay
-            // full until the move completes.
+            // When this node fetches a moving partition, only its own refusals count. The previous owners may refuse
+            // records because their disks stay full until the move completes.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
-        // A page of `plan` takes two requests: sketches and repair.
+        // Comparing the next buckets takes two requests: one to find the differences, and one to repair them.
         if !self.push_only && self.stats.steps + 2 > self.steps_max {
             return SyncAction::Done(End::StepLimit);
         }
@@ -295,7 +295,7 @@ impl Session {
                 self.ask(SyncAsk::Root { range, plugin: plugin_hash, root })
             }
             Found::Sketches(sketches) => {
-                // Buckets whose sketches did not fit go first on the next page.
+                // Buckets whose digests did not fit into this request go first in the next request.
                 for bucket in self.page.iter().skip(sketches.len().max(1)).rev() {
                     self.plan.push_front(*bucket);
                 }
@@ -333,7 +333,7 @@ impl Session {
                 self.next()
             }
             (SyncAsk::Sketches { sketches, .. }, SyncAnswer::Lists { lists, covered }) => {
-                // The lists must match the requested sketches, in order and without duplicates.
+                // The peer's fingerprint lists must be for the requested buckets, in order and without duplicates.
                 let mut asked = sketches.iter();
                 if !lists.iter().all(|list| asked.any(|s| s.bucket == list.bucket && s.bits == list.bits)) {
                     return SyncAction::Done(End::InvalidAnswer);
@@ -377,9 +377,10 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
-    /// Plans a handover from the peer's lists. If the first list is truncated, a retry would not list more, so its
-    /// bucket is pushed whole. Buckets of other truncated lists are requested again, until each is complete or comes
-    /// first.
+    /// Plans which records to hand over, from the peer's lists of fingerprints, one list per bucket.
+    ///
+    /// If the first list is truncated, a retry would not list more, so its bucket is pushed whole. Other truncated
+    /// lists are requested again, until each is complete or comes first.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -390,7 +391,7 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Drops the completed lists, after this node has read the records that the peer lacks up to the engine key `next`.
+    /// Drops the peer's fingerprint lists for the buckets that this node has finished reading, up to the key `next`.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -428,8 +429,8 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // A record that did not arrive has changed since it was listed, through a client's write or this session's
-        // repair. A move needs every record, and a truncated answer omitted some, so both compare the bucket again.
+        // A requested record that did not arrive has changed since the peer listed it, by a client's write or a repair.
+        // Compare its bucket again if a move needs every record, or if a truncated answer omitted some.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {

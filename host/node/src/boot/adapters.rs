@@ -75,7 +75,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let found = stack_of(&directory).ok().flatten();
     let options = match &found {
         Some(Stack { engine: engine @ Engine::Component(_), .. }) if *engine != options.engine => {
-            // The copy needs the previous plugin engine to read the old store. That engine's options don't matter here.
+            // Migrating the store needs the old engine's plugin to read the data, but not that plugin's options.
             let mut components = options.components;
             components.0.extend(engines(config, sandbox)?.0);
             Options { components, ..options }
@@ -113,7 +113,7 @@ fn load(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Ope
     sandbox.adapter(&source, &config).with_context(|| format!("can't start the storage adapter {name}"))
 }
 
-/// The options of the shadow engine. It receives the values after the adapters of the main chain have transformed them.
+/// The options of the shadow engine, a second engine on trial. It receives values as the store's adapters encode them.
 fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
     let opened = load(sandbox, link, storage)?;
     let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
@@ -170,10 +170,10 @@ fn earlier(
     Ok(earlier)
 }
 
-/// The options for the engine that a plugin selects or implements. `None` if it does neither.
+/// The options for the engine that a plugin selects or implements. `None` if the plugin does neither.
 ///
 /// # Errors
-/// When the adapter's plan names an engine that this binary lacks.
+/// When the plugin selects an engine that this binary lacks.
 pub fn engine_of(defaults: Options, opened: &OpenedAdapter) -> anyhow::Result<Option<Options>> {
     let Some(engine) = &opened.engine else {
         return opened.plan.as_ref().map(|plan| planned(defaults, plan)).transpose();
@@ -183,7 +183,7 @@ pub fn engine_of(defaults: Options, opened: &OpenedAdapter) -> anyhow::Result<Op
     Ok(Some(Options { engine, components, ..defaults }))
 }
 
-/// Overrides `defaults` with the engine and the tuning of an adapter's plan.
+/// Overrides `defaults` with the engine and the tuning that a storage adapter has selected.
 fn planned(defaults: Options, plan: &StoragePlan) -> anyhow::Result<Options> {
     let Tuning { cache_bytes, memtable_bytes, separate_values_from, compression, workers } = plan.tuning;
     Ok(Options {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The allocator returns freed memory after a second. A shorter period would evict twice for the same excess.
+/// How often the metadata cache is resized. The allocator takes a second to return freed memory, so a shorter period
+/// would evict twice for one excess.
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn log(budget: &Budget) {

@@ -56,7 +56,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// The resolver of the first keyspace.
+/// The conflict resolver of the keyspace that a new cluster starts with.
 const DEFAULT_RESOLVER: &str = "lww";
 /// The capacity of the event loop's queue of client requests. It is enough for a few iterations of the loop.
 const CALLS_MAX: usize = 4_096;
@@ -66,7 +66,7 @@ const OPERATORS_MAX: usize = 16;
 const EVENTS_MAX: usize = 4_096;
 /// How often a start that reads or copies every record logs its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// Threads that read the disk.
+/// The number of threads that read the disk.
 const READERS: usize = 1;
 
 /// The cluster has permanently rejected this data directory, so a restart can't help.

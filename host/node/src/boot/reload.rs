@@ -14,7 +14,7 @@ pub struct Reload {
 }
 
 impl Reload {
-    /// Applies `log.level`, and logs which other sections have changed and need a restart. It blocks.
+    /// Applies `log.level`, and logs which other changed sections need a restart. Blocks the calling thread.
     pub(super) fn apply(&self, running: &Config) {
         let new = match Config::load(&self.sources) {
             Ok(new) => new,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// SIGTERM and SIGINT.
+/// The handlers of the signals that stop the node: SIGTERM and SIGINT.
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -22,7 +22,8 @@ impl StopSignals {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for a signal, drains for `drain`, and then sets `stop`. A second signal cuts the drain short.
+    /// Waits for a stop signal, keeps serving as "not ready" for `drain`, then sets `stop`. A second signal ends the
+    /// wait.
     pub(super) async fn serve(
         mut self,
         stop: watch::Sender<bool>,
@@ -79,7 +80,7 @@ impl OtherSignals {
                 _ = self.first.recv() => { tracing::info!("SIGUSR1 changes nothing"); continue }
                 _ = self.second.recv() => { tracing::info!("SIGUSR2 changes nothing"); continue }
             }
-            // A completed reload sends `READY=1`, which would be wrong for a node that is starting or stopping.
+            // Do not notify systemd while the node starts or stops: a completed reload would send `READY=1`.
             let notify = |notification| {
                 if lifecycle.opened.get().is_some() && !lifecycle.is_draining() {
                     supervisor.notify(notification);

@@ -14,7 +14,7 @@ const WAITING_MAX: usize = 16;
 /// A change of the node's state.
 #[derive(Debug)]
 pub(super) enum Notification {
-    /// The store is open. systemd must not wait for other nodes, which it may start only after this one.
+    /// Sent when the store is open. Waiting for other nodes could deadlock, as systemd may start them only afterwards.
     Started,
     Reloading,
     Reloaded,

@@ -81,7 +81,7 @@ fn a_client_write_with_a_stale_timestamp_is_rejected() {
         assert_eq!(outcomes, [WriteOutcome::StaleTimestamp { latest: Hlc(10) }]);
         assert_eq!(stats.written, 0);
     }
-    // The check also applies within a group: the second write is older than the first.
+    // Stale timestamps are also rejected within one group commit: the second write is older than the first.
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[put("k", 2, 20), put("k", 1, 15)]);
     assert_eq!(outcomes, [WriteOutcome::Stored, WriteOutcome::StaleTimestamp { latest: Hlc(20) }]);
     assert_eq!(versions_of(&disk, "k").len(), 1);

@@ -14,11 +14,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Slot {
-    /// Joins the local states with the states that the coordinator read, and applies the operation to the result. One
+    /// Joins the local CRDT states with those that the coordinator read, and applies the operation to the result. One
     /// new version supersedes all of these states. If the plugin fails, the record is unchanged.
     ///
-    /// If this replica has a receipt for the operation, the joined state is written without applying the operation
-    /// again.
+    /// If this replica has already stored the operation, the joined state is written without applying it again.
     pub(super) fn apply(
         &mut self,
         i: usize,
@@ -32,7 +31,7 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // `merge_group` replaces this outcome with the slot's refusal.
+            // This outcome is a placeholder: `merge_group` replaces it with the error in `self.failed`.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -57,7 +56,7 @@ impl Slot {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let made = match &apply.action {
-            // A receipt exists, but the record that contained the operation was dropped or lost.
+            // This replica stored the operation earlier, but the record that contained it was dropped or lost.
             ApplyAction::Operate(_) if known.is_some_and(|known| !superseded.covers(known.dot)) => {
                 return WriteOutcome::Refused(Refused::Store);
             }
@@ -109,7 +108,7 @@ impl Slot {
         }
     }
 
-    /// The receipt of the job's operation, also if an earlier job of the same commit made it.
+    /// Finds the deduplication entry of the job's operation, in the current group commit or in the store.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = job.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
@@ -128,10 +127,10 @@ impl Slot {
         }
     }
 
-    /// Returns the states that are superseded neither locally nor in the coordinator's read.
+    /// Collects the CRDT states that an operation starts from, out of the local record and the coordinator's read.
     ///
-    /// This is the usual merge of two records, except that the read's causal context also covers the versions in
-    /// `seen`.
+    /// A state from one source is omitted if the other source has superseded it. The read's causal context also covers
+    /// the versions that the read returned (`seen`), so those do not count as superseded.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));

@@ -14,8 +14,8 @@ use crate::replica::shadow::TrialCollector;
 use alloc::vec::Vec;
 
 impl Slot {
-    /// Replaces the candidates with the resolver's result. Returns false if the resolver gave no valid result, so that
-    /// all siblings are kept.
+    /// Replaces the record's conflicting versions with the resolver's result. Returns false if the resolver gave no
+    /// valid result, so that all siblings are kept.
     pub(super) fn resolve_by_value(
         &mut self,
         ports: Ports<'_>,
@@ -52,11 +52,11 @@ impl Slot {
         true
     }
 
-    /// Replaces all candidates with `versions`.
+    /// Replaces all versions of the record with `versions`.
     fn replace_all(&mut self, versions: Vec<Version>) {
         let candidate = |version| Candidate { row: Row::of(&version), fresh: Some(version) };
         self.candidates = versions.into_iter().map(candidate).collect();
-        // The result may equal the stored record, which then needs no write.
+        // The resolver's result may equal the stored record, which then needs no write.
         self.changed = !self.candidates.iter().map(|candidate| &candidate.row).eq(&self.before);
     }
 }

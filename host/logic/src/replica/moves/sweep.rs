@@ -116,7 +116,7 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // The last keyspace is unknown too, but its id is not below `next`. So it is new, not dropped.
+        // Only unknown keyspaces with an id below `next` count as dropped. The last keyspace counts as new.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

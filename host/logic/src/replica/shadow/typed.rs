@@ -11,7 +11,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A call to a data type, with its input states and the active version's result.
+/// A call to a data type, with its input states and the result of the keyspace's active plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called {
     /// The data type applied an operation.
@@ -20,18 +20,16 @@ pub enum Called {
         at: (Dot, Hlc),
         /// The states before the operation. Empty if the key was absent.
         states: Vec<Bytes>,
-        /// The client's operation.
         operation: Bytes,
-        /// The new state that the active version returned.
+        /// The new state that the keyspace's active plugin returned.
         made: Bytes,
     },
     /// The data type answered a query.
     Question {
-        /// The queried states, at least one.
+        /// The CRDT states that the query ran on. There is at least one.
         states: Vec<Bytes>,
-        /// The client's query.
         question: Bytes,
-        /// The active version's answer.
+        /// The answer that the keyspace's active plugin returned.
         answer: Bytes,
     },
 }
@@ -50,7 +48,7 @@ impl Called {
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {
-    /// Creates a trial for a call to a data type. Returns `None` if the keyspace has no running shadow.
+    /// Captures a call to a data type, for the plugin on trial to repeat. `None` if no trial is running.
     #[must_use]
     pub fn by_type(
         shadows: &Shadows,

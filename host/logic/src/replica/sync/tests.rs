@@ -214,13 +214,13 @@ fn an_empty_owner_is_filled_from_either_side() {
         assert_eq!(end, End::Repaired);
         assert!(equal(&full, &empty));
         assert_eq!(stats.sent + stats.received, keys.len() as u64, "each record travels once");
-        // About 1,000 buckets, and 13 messages full of records.
+        // The transfer covers about 1,000 buckets, and its records fill 13 messages.
         assert!(stats.steps < 40, "many buckets to a page: {stats:?}");
     }
 }
 
-/// Keys with the same partition key share a bucket. An initiator with few of them cuts few slices, so each slice covers
-/// many of the peer's keys.
+/// Keys with the same partition key share a bucket. An initiator with few such keys divides the bucket into few slices,
+/// so the digest of each slice covers many of the peer's keys.
 #[test]
 fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;
@@ -462,8 +462,7 @@ fn the_next_session_recovers_from_a_link_lost_at_any_message() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Two owners with arbitrary records of arbitrary epochs are equal after one session for each age in each
-    /// direction.
+    /// Two owners with arbitrary records become equal after one session in each direction for each range of epochs.
     #[test]
     fn owners_become_equal(
         left in prop::collection::vec((0usize..400, 1u64..4, 1u64..1_000), 0..300),

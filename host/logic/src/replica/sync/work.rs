@@ -13,8 +13,8 @@ use bytes::Bytes;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys in a slice of a bucket. Finding one differing key costs the digests of all slices of its
-/// bucket, plus the fingerprints of its slice.
+/// The target number of keys in a slice, a subdivision of a bucket with its own digest. Finding one differing key costs
+/// the digests of all slices of the bucket, plus the record fingerprints of one slice.
 pub const SLICE_KEYS: usize = 32;
 
 /// The maximum number of fingerprints that are listed for one slice, which bounds memory. The initiator chooses the
@@ -26,7 +26,7 @@ const SLICE_PRINTS_MAX: usize = 4_096;
 /// wait for the job.
 const READ_BYTES_MAX: usize = 256 << 20;
 
-/// Runs one read of a session. `bytes_max` limits the result, but one record or one bucket's sketch is always included.
+/// Runs one read of an anti-entropy session. The result has at most `bytes_max`, but always one record or bucket.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     let scan = |range, nonce, whole| Scan { ports, range, nonce, whole };
@@ -57,8 +57,8 @@ struct Scan<'a> {
     whole: bool,
 }
 
-/// Returns two hashes, seeded with the session's nonce. The high bits of the first select the record's slice. The
-/// second is the record's fingerprint.
+/// Hashes a record twice, seeded with the session's nonce. The high bits of the first hash select the record's slice of
+/// its bucket. The second hash is the record's fingerprint.
 pub(super) fn print(nonce: u64, engine_key: &[u8], record: &Record) -> (u64, u64) {
     let slice = xxh3_64_with_seed(engine_key, nonce);
     (slice, xxh3_64_with_seed(&record.digest().to_le_bytes(), slice))
@@ -69,7 +69,7 @@ struct Seen<'a> {
     engine_key: &'a [u8],
     /// The stored size of the key and the record.
     bytes: usize,
-    /// A hash of the key, whose high bits select the slice.
+    /// A hash of the key. Its high bits select the slice (subdivision) of the bucket that the record belongs to.
     slice: u64,
     print: u64,
     record: Record,
@@ -82,7 +82,7 @@ impl Seen<'_> {
 }
 
 impl Scan<'_> {
-    /// Visits the records of a bucket that have a version of the range's age. Skips damaged records.
+    /// Visits the records of a bucket that have a version in the compared epochs. Skips damaged records.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
@@ -119,14 +119,14 @@ impl Scan<'_> {
         record.versions().iter().any(|version| age.spans(version.epoch, epoch))
     }
 
-    /// Whether both owners hold the keyspace.
+    /// Whether both of the comparing owners replicate the keyspace of `engine_key`.
     fn is_shared(self, engine_key: &[u8]) -> bool {
         let copies = Key::from_engine_key(engine_key).and_then(|key| self.ports.digests.copies(key.keyspace));
         copies.is_some_and(|copies| copies >= self.range.copies_min)
     }
 
-    /// Computes the digests of a bucket's 2^`bits` slices. Without `bits`, the bucket's size determines the number of
-    /// slices. Also returns the bytes read.
+    /// Divides a bucket into 2^`bits` slices by key hash, and computes the digest of each. Without `bits`, the bucket's
+    /// size determines the number of slices. Also returns the bytes read.
     fn sketch(self, bucket: u16, bits: Option<u8>) -> Result<(Sketch, usize), StoreError> {
         let (mut keys, mut read) = (0usize, 0);
         let mut digests = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
@@ -229,7 +229,7 @@ fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
             }
             if bytes >= bytes_max {
                 more = true;
-                // The message is full. Keep scanning only to find out which listed records this node lacks.
+                // The message is full. Keep scanning only to find out which of the peer's records this node lacks.
                 return if theirs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
             let Some(key) = Key::from_engine_key(seen.engine_key) else { return ControlFlow::Continue(()) };

@@ -45,7 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How often a progress stream sends an update. It matches how often the event loop publishes its statistics.
+/// How often a progress stream sends an update. The event loop publishes its statistics at the same interval.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug)]

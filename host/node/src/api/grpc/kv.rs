@@ -38,7 +38,7 @@ impl KvService {
         Self { handle, stopping }
     }
 
-    /// The tracker of unread responses on the call's connection.
+    /// Returns the memory accounting for responses that the client of this connection has not read yet.
     fn unread<M>(&self, request: &Request<M>) -> Arc<Unread> {
         let known = request.extensions().get::<Arc<Unread>>().cloned();
         known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.buffer_budget)))
@@ -68,7 +68,7 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Only check that memory is available. The response body is charged right after this, before the task yields.
+        // Only check that the reply fits in memory. It is reserved with the response body, before the task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }
@@ -104,8 +104,8 @@ impl Kv for KvService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.get(message)).await?;
         match convert::found(reply, &signer) {
-            // Return a large context in a normal response: error details travel in headers, which clients limit to a
-            // few KiB.
+            // If a missing key has a large causal context, send a normal response instead of an error. Error details
+            // travel in headers, which clients limit to a few KiB.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
                 Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
             }

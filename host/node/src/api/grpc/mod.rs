@@ -32,7 +32,7 @@ const HEALTH_PERIOD: Duration = Duration::from_millis(100);
 
 /// The service names that the health service reports on. The empty name means the whole node.
 const HEALTH_NAMES: [&str; 4] = ["", "mks.v1.Kv", "mks.v1.Admin", "mks.v1.Access"];
-/// The largest message of the service `Access`, which clients without a credential can reach.
+/// The size limit of a message to the service `Access`. Clients can reach that service without a credential.
 const ACCESS_BYTES_MAX: usize = 64 << 10;
 
 /// Serves gRPC to clients until `shutdown`, then gives open calls a limited time to finish.

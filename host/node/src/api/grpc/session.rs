@@ -4,8 +4,9 @@
 //! A session is a single polled stream, with no task or channel per operation. The event loop's replies collect in one
 //! queue. Whenever the connection can send, the queued results are batched into one response.
 //!
-//! Flow control relies on HTTP/2. The session stops reading while its window is full, and is not polled while the
-//! client does not read. Replies that arrive meanwhile count against the memory limit for [`Unread`] responses.
+//! Flow control relies on HTTP/2. The session stops reading at its limit of operations in flight (its *window*), and is
+//! not polled while the client does not read. Replies that arrive meanwhile count against the memory limit for
+//! [`Unread`] responses.
 
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
@@ -37,7 +38,7 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
 /// An upper bound on the size of a result, excluding values and tokens.
 const SMALL_RESULT_BYTES: usize = 64;
-/// The initial estimate of a result's size. With this estimate, an idle node has memory for the whole window.
+/// The initial estimate of a result's size. It lets an idle node admit the maximum of operations in flight.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The most request messages that one poll reads before it yields to other sessions.
 const FRAMES_PER_POLL: usize = 64;
@@ -56,7 +57,7 @@ pub(super) struct Session<I = Inbound> {
     broken: Option<Status>,
     stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     welcomed: bool,
-    /// Operations of the latest request message that have not started, because the window is full.
+    /// Operations of the latest request message that wait because too many others are in flight.
     waiting: std::vec::IntoIter<SessionOperation>,
     /// The number of operations that the event loop has not answered yet.
     in_flight: usize,
@@ -104,8 +105,8 @@ impl<I> Session<I> {
         }
     }
 
-    /// Whether another operation may start. The operations in flight and the unsent results must fit into the window.
-    /// The window shrinks if recent results were large, so that the next ones fit into the available memory.
+    /// Whether the operations in flight and the unsent results are below the session's limit, so another may start. The
+    /// limit shrinks if recent results were large, so that future results fit into the available memory.
     fn has_capacity(&self) -> bool {
         let window = (self.unread.available() / self.result_bytes).clamp(1, SESSION_WINDOW);
         self.in_flight + self.ready.len() < window
@@ -131,7 +132,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// Starts waiting operations while the window has capacity.
+    /// Starts waiting operations until the session reaches its limit of operations in flight.
     fn start_waiting(&mut self) {
         if self.waiting.len() == 0 {
             return;
@@ -186,13 +187,13 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Errors do not update the estimate, because an error may have replaced a result that was too large.
+            // Errors do not update the estimated result size, because an error may replace a result that was too large.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
-                // The estimate forgets a large result within a few hundred small ones.
+                // The estimated result size decays, so a large result stops mattering after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // This releases the result's reservation. The response body is charged instead, within the same poll.
+            // This releases the result's reserved memory. The response body reserves its own within the same poll.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }
@@ -213,7 +214,7 @@ fn result_bytes(result: &SessionResult) -> usize {
 }
 
 impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Session<I> {
-    /// Reads request messages and starts their operations, until the window is full or no message is available.
+    /// Reads request messages and starts their operations, until too many are in flight or no message is available.
     fn read(&mut self, cx: &mut Context<'_>) {
         for _ in 0..FRAMES_PER_POLL {
             self.start_waiting();

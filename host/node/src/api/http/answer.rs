@@ -40,7 +40,7 @@ pub(super) struct Refusal {
     tally: Option<[u8; 4]>,
     is_transient: bool,
     blames_input: bool,
-    /// The context token of a key that was not found.
+    /// For a key that was not found: the causal context token that a later write sends back.
     context: Bytes,
     session: Bytes,
 }
@@ -117,7 +117,7 @@ impl IntoResponse for Refusal {
                 response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
             }
         }
-        // Some clients and proxies drop a response with longer headers. The body has the context too.
+        // Omit a large causal context, because some clients and proxies reject long headers. The body also has it.
         if self.context.len() <= CONTEXT_BYTES_MAX {
             put_token(response.headers_mut(), CONTEXT, &self.context);
         }

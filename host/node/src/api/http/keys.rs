@@ -33,7 +33,7 @@ use serde_json::json;
 const WRITTEN: HeaderName = HeaderName::from_static("mks-written");
 /// The header with a value's expiry time in Unix milliseconds. Absent if the value never expires.
 const EXPIRES_MS: HeaderName = HeaderName::from_static("mks-expires-ms");
-/// The header with the number of additional siblings. Absent if there are none.
+/// The header with the number of a key's concurrent versions, minus one. Absent if the key has a single version.
 const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -156,7 +156,7 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Only check that memory is available. The response body is charged right after this, before the task yields.
+    // Only check that the reply fits the memory limit. Its memory is reserved with the body, before the task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

@@ -169,7 +169,7 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
         .with_state(handle)
 }
 
-/// The routes for connections beyond the limit: the health probes work, and all other requests fail as busy.
+/// The routes for connections beyond the connection limit: health probes work, and all other requests fail as busy.
 fn probes(handle: Handle) -> Router {
     let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
     let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
@@ -188,7 +188,7 @@ async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: R
     }
 }
 
-/// The caller of a request, for its handler.
+/// The authenticated user of a request, as passed to the request's handler.
 type Called = Extension<Arc<Caller>>;
 
 /// Authenticates and authorizes every request before its body is read.

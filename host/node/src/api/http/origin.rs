@@ -15,7 +15,7 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
-/// The confirmation page. Its form repeats the request as a POST, which has an `Origin` header.
+/// The page on which a user confirms a writing GET. Its form repeats the request as a POST, with an `Origin` header.
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
     <p>This address writes a value. Nothing was written yet.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";

@@ -10,12 +10,13 @@ use mks_proto::ITEMS_MAX;
 
 /// fjall limits keys to 64 KiB, and escaping can double the size of the partition key.
 const KEY_BYTES_MAX: usize = 16 << 10;
-/// One gRPC message carries a whole batch. A larger message would stall a node.
+/// The upper bound of the batch size limit. One gRPC message carries a whole batch, and a larger one would stall a
+/// node.
 const BATCH_BYTES_MAX: usize = 1 << 30;
-/// With less memory, an engine spends its time flushing and rereading.
+/// The minimum memory for the storage engine. With less, the engine spends its time flushing and rereading.
 const STORAGE_BYTES_MIN: u64 = 1 << 20;
-/// On a completely full disk, an engine can't compact and the epoch log can't write. fjall reserves the space that it
-/// needs itself; this minimum is for the other engines.
+/// The minimum disk space to keep free: on a full disk, an engine can't compact and the epoch log can't write. fjall
+/// reserves its own space, so this minimum is for the other engines.
 const RESERVE_BYTES_MIN: u64 = 256 << 20;
 
 impl Config {

@@ -19,7 +19,7 @@ impl Config {
         }
     }
 
-    /// These settings, with the memory of the engine and the queues lowered to the budget on this machine.
+    /// Returns this configuration, with the memory of the engine and the queues lowered to fit this machine.
     #[must_use]
     pub fn fitted(self) -> Self {
         let budget = self.memory_budget();

@@ -73,7 +73,7 @@ impl Config {
     }
 }
 
-/// `[node]`
+/// The settings of the section `[node]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
@@ -115,17 +115,17 @@ impl Default for Node {
     }
 }
 
-/// `[listen]`
+/// The settings of the section `[listen]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Listen {
-    /// gRPC for clients.
+    /// The address on which the node serves gRPC to clients.
     #[serde(deserialize_with = "address::listen")]
     pub client: SocketAddr,
-    /// gRPC for other nodes on TCP, gossip on the same port on UDP.
+    /// The address for other nodes: gRPC on TCP, and gossip on UDP.
     #[serde(deserialize_with = "address::listen")]
     pub peer: SocketAddr,
-    /// HTTP: `/get`, `/set`, `/v1`, `/ui`, `/health`, `/ready`, `/metrics`.
+    /// The address on which the node serves HTTP: `/get`, `/set`, `/v1`, `/ui`, `/health`, `/ready`, `/metrics`.
     #[serde(deserialize_with = "address::listen")]
     pub http: SocketAddr,
     /// The host name or IP address at which others reach the client, peer and HTTP ports.
@@ -175,7 +175,7 @@ impl Listen {
     }
 }
 
-/// `[cluster]`
+/// The settings of the section `[cluster]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
@@ -200,15 +200,15 @@ pub struct Cluster {
     pub partition_bits: u8,
     /// The time after which the epoch advances, if no change has advanced it.
     pub epoch_period_s: u64,
-    /// How a node that joins a formed cluster gets its data. The value on the leader of the epoch log applies.
+    /// Whether a node that joins a formed cluster gets partitions at once. The epoch log leader's value applies.
     pub join_policy: JoinPolicy,
-    /// The command that warnings suggest for a node that is down. `{node}` stands for its number.
+    /// The command to start a node that is down, as suggested in warnings. `{node}` stands for the node's id.
     pub start_command: String,
-    /// The command that warnings suggest instead of commands to run on a node's machine. Empty means none.
+    /// For operators who can't log in to nodes: the command that warnings suggest instead of local ones. Empty: none.
     pub inspect_command: String,
 }
 
-/// `cluster.join_policy`
+/// The values of the setting `cluster.join_policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum JoinPolicy {
@@ -238,14 +238,14 @@ impl Default for Cluster {
     }
 }
 
-/// `[storage]`. Durability is a setting of each keyspace.
+/// The settings of the section `[storage]`. Durability is not among them: each keyspace sets its own.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
     /// The storage adapters in front of the engine. If the engine or the encoding of values changes, the next start
     /// copies the store.
     pub adapter: AdapterChain,
-    /// Adapters that wrote the existing data and are no longer in the chain. The copy needs them to read that data.
+    /// Adapters that wrote the existing data but are no longer used. The node needs them to migrate that data.
     #[serde(rename = "previous_adapters", alias = "earlier")]
     pub earlier: Vec<Link>,
     /// A second engine on trial. It gets the same write batches and is compared with the store, but serves no reads.
@@ -273,7 +273,7 @@ impl Default for Storage {
     }
 }
 
-/// `[log]`
+/// The settings of the section `[log]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
@@ -300,7 +300,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// `[metrics]`
+/// The settings of the section `[metrics]`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Metrics {
@@ -314,7 +314,7 @@ impl Default for Metrics {
     }
 }
 
-/// `[traces]`
+/// The settings of the section `[traces]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Traces {

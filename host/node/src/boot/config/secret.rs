@@ -48,7 +48,7 @@ pub enum KeyError {
     #[error("the key file {} contains {problem}", .path.display())]
     Malformed {
         path: PathBuf,
-        /// A description of the content.
+        /// Describes the malformed key without revealing it.
         problem: String,
     },
     /// The file could not be read or created.

@@ -45,7 +45,7 @@ pub struct Flag {
 /// An invalid configuration. It is displayed with one problem per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// Never empty.
+    /// The problems that were found. There is at least one.
     pub problems: Vec<Problem>,
 }
 
@@ -117,7 +117,7 @@ impl Config {
             }
             layers.finish(extra_checks)
         };
-        // A misspelled variable may be the reason why a setting is missing.
+        // A misspelled environment variable may be the reason why a setting is missing.
         read().map_err(|mut error: ConfigError| {
             error.problems.extend(sources.ignored());
             error

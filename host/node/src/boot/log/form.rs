@@ -19,7 +19,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// The line without its timestamp, which is equal for repetitions of a message.
+    /// The log line without its timestamp. Repetitions of a message are detected by this text.
     pub(super) fn without_time(self, line: &[u8]) -> &[u8] {
         let end = match self {
             Self::Text => b' ',

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 const QUIET: Duration = Duration::from_secs(10);
 /// How often a message that keeps repeating is written, with its count.
 const SUMMARY_PERIOD: Duration = Duration::from_secs(600);
-/// The most messages that are tracked. Further ones are written at every occurrence.
+/// The most log messages that are tracked for deduplication. Further ones are written at every occurrence.
 const TEXTS_MAX: usize = 1_000;
-/// Longer lines are not tracked.
+/// Log lines longer than this are never deduplicated.
 const LINE_BYTES_MAX: usize = 2_048;
 
 /// The recently logged messages, keyed by their text without the timestamp.
@@ -32,7 +32,7 @@ struct Tracked {
 }
 
 impl Tracked {
-    /// When the count must be written, or the entry expires.
+    /// When the message's repetition count must be logged or, without repetitions, when its entry expires.
     fn due(&self) -> Instant {
         (self.last_seen + QUIET).min(self.written + SUMMARY_PERIOD)
     }
@@ -64,12 +64,12 @@ impl Repeats {
         true
     }
 
-    /// Returns the summaries that are due, ordered by their latest occurrence.
+    /// Returns the summaries of repeated log messages that are due, ordered by each message's latest occurrence.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<Repeated> {
         self.take(now, |tracked| tracked.due() <= now)
     }
 
-    /// Returns all summaries, whether they are due or not.
+    /// Returns the summaries of all repeated log messages, whether they are due or not.
     pub(super) fn take_all(&mut self, now: Instant) -> Vec<Repeated> {
         self.take(now, |_| true)
     }

@@ -44,7 +44,7 @@ struct Queue {
 /// The lines that the log thread dequeues at once.
 struct Batch {
     lines: VecDeque<Vec<u8>>,
-    /// The number of later lines that were dropped.
+    /// The number of log lines that were dropped after these lines, because the queue was full.
     dropped: u64,
 }
 

@@ -70,12 +70,11 @@ async fn probe(core: &Core, position: usize, address: String) -> (usize, String,
     (position, address, answer)
 }
 
-/// Checks whether a joining process may have its addresses, if the log assigns one of them to another member. The
-/// leader checks this before it writes the addresses to the log.
+/// Checks whether a joining node may use an address that the epoch log assigns to another member. The leader checks
+/// this before it writes the joining node's addresses to the log.
 ///
 /// # Errors
-/// If the process that has the address in the log still runs, or the joining process does not respond at its own
-/// address.
+/// If the other member still runs with that address, or the joining node does not respond at its own address.
 pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> Result<(), AddressConflict> {
     let others = state.sharing(join.node, &join.addresses);
     if others.is_empty() {
@@ -95,7 +94,7 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
     }
 }
 
-/// The rejection of `join`, if the process that has `address` in the log still runs.
+/// Returns a refusal of the join if the member to which the epoch log assigns `address` still runs there.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let boot_id = if other == core.options.node {

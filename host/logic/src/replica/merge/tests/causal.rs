@@ -11,7 +11,7 @@ fn cart() -> Key {
     Key { keyspace: CARTS, ..key("cart") }
 }
 
-/// A write at its coordinator, at clock `at`. It has no dot yet.
+/// Builds a client's write as its coordinator stores it, at clock `at`. Its dot is not allocated yet.
 fn local_write(at: u64, value: &str, superseded: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
     WriteJob { allocate_dot: Some(at), superseded: superseded.clone(), policy: policy(), ..job(&cart(), version) }
@@ -117,7 +117,7 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     disk.restart();
     let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
-    // The other owner had only the first of the three writes.
+    // Restore the record from an owner that had only the first of the three writes.
     commit_group(&disk, &[replicated(&writes[0], 10, false)]);
     assert_eq!(
         commit_group(&disk, &[local_write(50, "new", &Context::default())]),

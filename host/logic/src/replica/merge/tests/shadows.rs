@@ -1,4 +1,4 @@
-//! Tests of the conflicts that a commit collects for a shadow resolver.
+//! Tests of the conflicts that a commit collects for a shadow resolver (a resolver on trial).
 
 use super::*;
 use crate::cluster::Shadow;
@@ -6,7 +6,7 @@ use crate::port::StoreError;
 use crate::replica::shadow::{Findings, TrialLog};
 use crate::testing::{FIRST_PLUGIN, LWW, LWW_PLUGIN, Tallies};
 
-/// First-write-wins as the shadow of last-write-wins.
+/// Puts first-write-wins on trial in the last-write-wins keyspace.
 fn shadows() -> Shadows {
     [(LWW, Shadow { active: LWW_PLUGIN, candidate: FIRST_PLUGIN, runs: true })].into()
 }
@@ -71,7 +71,7 @@ fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let sampled: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
     assert_eq!(sampled, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
-    // The sample also includes versions that were stored before the commit.
+    // A reported conflict also includes the versions that were stored before the commit.
     let findings = run(&collect_trials(&disk, FakeResolver::Work, &shadows(), &[put("b", 3, 12)]), FakeResolver::Work);
     assert_eq!(findings.samples[0].versions.len(), 2);
 }

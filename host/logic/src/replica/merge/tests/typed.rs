@@ -122,7 +122,7 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     let outcomes = commit_group(&disk, &[again(20, 10)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { counter: 12, reply: None, .. }]), "{outcomes:?}");
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
-    // The record does not contain this dot, so the owner must not acknowledge the operation.
+    // The record lacks the dot of the retried operation, so the owner must not acknowledge the retry.
     assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 

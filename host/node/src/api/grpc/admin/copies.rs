@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::Request;
 
-/// How long an alteration is retried while it races with other changes of the cluster.
+/// How long a change of a keyspace's settings is retried while it races with other changes of the cluster.
 const ALTER_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
@@ -28,8 +28,8 @@ impl AdminService {
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
             match self.handle.epoch_log.propose(sign(entry)?).await {
-                // The omitted settings were filled in from a stale state, and another client may have altered them
-                // since. Retry with the current state.
+                // Settings that the request omits were copied from a stale cluster state, and may have changed since.
+                // Retry with the current state.
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))
                     if request.planned_in.is_none() && Instant::now() < deadline =>
                 {
@@ -80,8 +80,8 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
     }
 
-    /// Returns the keyspace's id, the N, R and W that apply as soon as the entry commits, and the requested definition.
-    /// If the requested N, R and W need a ring change, the old ones apply until that change completes.
+    /// Applies `changes` to a keyspace's definition. Returns its id, its effective N, R and W, and the new definition.
+    /// If the requested N, R and W need a ring change, the old ones stay effective until that change completes.
     fn altered(
         &self,
         state: &State,

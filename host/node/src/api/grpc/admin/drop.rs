@@ -10,7 +10,7 @@ use mks_proto::v1::{DropKeyspaceRequest, KeyspaceResponse};
 use std::time::Duration;
 use tonic::Request;
 
-/// How long a call waits for all members to apply a drop.
+/// How long a call waits for all members to apply the removal of a keyspace.
 const DROP_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
@@ -24,7 +24,7 @@ impl AdminService {
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 
-    /// Proposes the entry that creates a keyspace. If a drop still holds the name, waits for the drop and retries once.
+    /// Proposes a new keyspace to the epoch log. If one of that name is still being removed, waits and retries once.
     pub(super) async fn propose_with_free_name(&self, name: &str, create: Entry) -> Result<Applied, Fault> {
         match self.propose(create.clone()).await {
             Err(fault) if fault.reason == Reason::NameHeld => {
@@ -35,7 +35,7 @@ impl AdminService {
         }
     }
 
-    /// Waits until the name is free. Returns the members that have not applied the drop in time.
+    /// Waits until a dropped keyspace's name is free. Returns the members that have not applied the drop in time.
     async fn wait_for_name(&self, name: &str) -> Vec<u64> {
         let mut states = self.handle.epoch_log.watch();
         let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };

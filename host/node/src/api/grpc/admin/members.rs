@@ -57,8 +57,8 @@ impl AdminService {
         let mut plan = self.planned(&state, &changes).await?;
         let mut seen = request.planned_in.map(Epoch);
         for (granted, change) in changes.iter().enumerate() {
-            // Only the first entry is checked against the planned epoch, because that entry may itself advance the
-            // epoch.
+            // Only the first change is rejected if the epoch has advanced since the operator saw the plan. Later
+            // changes are not checked, because the first one may itself advance the epoch.
             let entry = Entry::Change { request: change.clone(), seen: seen.take() };
             if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
                 let fault = match error {
@@ -174,7 +174,7 @@ impl AdminService {
     }
 }
 
-/// The note for a plan that would move partitions to a node that is down.
+/// The warning for the operator if a membership change would move partitions to a node that is down.
 fn stalled(load: &Load) -> Option<String> {
     let Load { node, gains, .. } = load;
     (*gains > 0).then(|| {

@@ -27,7 +27,7 @@ impl AdminService {
 
 fn table_change(change: &Change, view: Option<ChangeView>) -> TableChange {
     let left = change.waits.len() as u32;
-    // The event loop may not have seen this change yet.
+    // Ignore the event loop's progress report if it is still about another ring change.
     let view = view.filter(|view| view.id == change.id);
     TableChange {
         id: change.id,

@@ -20,11 +20,11 @@ use tonic::{Status, Streaming};
 
 /// The fewest hex digits of a hash that may identify a plugin.
 const DIGITS_MIN: usize = 8;
-/// An upload is aborted if a piece takes longer than this to arrive, because other uploads may be waiting.
+/// A plugin upload is aborted if a chunk takes longer than this to arrive, because other uploads may be waiting.
 const PIECE_WAIT: Duration = Duration::from_secs(10);
 /// How long an upload waits for earlier uploads to finish.
 const TURN_WAIT: Duration = Duration::from_secs(30);
-/// The longest error message. It is limited because gRPC sends it in the response headers.
+/// The size limit of an error message, which gRPC sends in the response headers.
 const MESSAGE_BYTES_MAX: usize = 3 << 10;
 
 impl AdminService {
@@ -74,7 +74,7 @@ impl AdminService {
     pub(super) async fn list_of_plugins(&self) -> ListPluginsResponse {
         let (state, plugins) = (self.latest(), &self.handle.plugins);
         let reader = Arc::clone(plugins);
-        // Computing the fingerprint reads all plugins, so it runs on a blocking thread.
+        // Computing the Merkle root of the plugin directory reads all plugins, so it runs on a blocking thread.
         let fingerprint = tokio::task::spawn_blocking(move || reader.fingerprint()).await.unwrap_or_default();
         let all = state.plugins.iter().map(|(hash, plugin)| plugin_to_wire(plugins, &state, *hash, plugin));
         ListPluginsResponse { plugins: all.collect(), fingerprint, node: self.handle.node.0 }
@@ -155,7 +155,7 @@ async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize)
     Ok(bytes)
 }
 
-/// Streams the progress of an installation until the plugin is armed or quarantined.
+/// Streams the progress of an installation, until all members have the plugin or it is quarantined.
 pub(super) fn progress(
     handle: Handle,
     hash: ResolverHash,

@@ -1,5 +1,5 @@
-//! Checks the rights that admin calls need beyond their method's right, and hides the parts of responses that the
-//! caller may not see.
+//! Checks access rights that depend on the arguments of an admin call, and hides the parts of responses that the caller
+//! may not see.
 
 use crate::format::fault::Fault;
 use crate::format::warning::Code;
@@ -17,7 +17,7 @@ pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Splits a request into a function that signs entries for its caller, and its message.
+/// Returns a function that signs epoch log entries as the request's caller, and the request's message.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
@@ -46,8 +46,8 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
-/// Removes the samples of shadow resolvers unless the caller has the right `read`, because they contain keys and
-/// values.
+/// Removes the example conflicts of resolvers on trial unless the caller has the right `read`, because the examples
+/// contain keys and values.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);

@@ -1,4 +1,4 @@
-//! Reports samples of conflicts: this node's most recent ones, and those that a shadow resolver decides differently.
+//! Reports example conflicts: this node's latest, and those on which a resolver on trial and the active one disagree.
 
 use crate::cluster::plugins::Shadows;
 use crate::security::Caller;
@@ -8,12 +8,12 @@ use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{Sample, SampleValue, SampleVersion, TrialReport};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
-/// The keyspaces that a plugin shadows, with the conflicts that it decides differently.
+/// The keyspaces in which `plugin` is on trial, with the conflicts on which it and the active resolver disagree.
 pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
     let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
-        // This node may not have started the trial yet.
+        // This node may have no report yet for the plugin on trial. An empty report is shown then.
         let page = shadows.report(id).filter(|page| page.shadow.is_like(&shadow));
         let TrialReport { stats, failure, samples, .. } = page.unwrap_or_else(|| TrialReport::new(shadow));
         Some(PluginShadow {
