@@ -158,7 +158,7 @@ mod tests {
     use tokio::time::timeout;
 
     const KEY: [u8; 32] = [7; 32];
-    /// Far longer than any of these tests takes. It only turns a hang into a failure.
+    /// The test timeout. It is far longer than any test takes, and only turns a hang into a failure.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     type Drops = Arc<Mutex<BTreeMap<DropReason, u64>>>;

@@ -52,19 +52,20 @@ impl Query {
     }
 }
 
-/// The engine key prefix that all keys of a range share. Empty for a scan.
+/// The prefix that all keys of a range read share in the storage engine. Empty for a scan.
 fn scope(span: &Span, scans: bool) -> &[u8] {
     let end = if scans { None } else { partition_key_end(&span.start) };
     end.map_or(&[], |end| &span.start[..end])
 }
 
-/// Encodes the token that continues a range or scan at `boundary`. `span` may be any part of the query.
+/// Encodes the page token that continues a range or scan at the key `boundary`. `span` may be any key range within that
+/// query.
 #[must_use]
 pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
     Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
-/// Decodes the boundary at which a range or scan continues.
+/// Decodes a page token into the key at which a range or scan continues.
 ///
 /// # Errors
 /// If the token is damaged or belongs to another query.
@@ -73,7 +74,7 @@ pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Resu
     Ok([scope(span, scans), position].concat().into())
 }
 
-/// Encodes the cursors of a watch as a token. `polls` must not be empty.
+/// Encodes the current positions of a watch as a token from which it can resume. `polls` must not be empty.
 #[must_use]
 pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
@@ -81,7 +82,7 @@ pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
         .encode(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
-/// Restores the cursors of a watch's polls from a token.
+/// Restores the positions of a watch from a resume token.
 ///
 /// # Errors
 /// If the token is damaged or belongs to another watch.

@@ -23,16 +23,16 @@ pub struct Fault {
     pub needed: u8,
     /// The number of owners of the key.
     pub owners: u8,
-    /// The context token of an absent key; empty otherwise.
+    /// If a read found no value: the causal context token of that read. Empty for other errors.
     pub context: Bytes,
-    /// The next session token after a read of an absent key; empty otherwise.
+    /// If a read found no value: the client's updated session token. Empty for other errors.
     pub session: Bytes,
     /// The number of fallback nodes that acknowledged a hint for an owner.
     pub hints: u8,
 }
 
 impl Fault {
-    /// An error of a request that no owner acknowledged.
+    /// Creates an error for a request that no replica has acknowledged.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self {
             reason,

@@ -13,14 +13,14 @@ use mks_proto::context_text;
 use mks_proto::v1::{Change, GetResponse, Item, Version, WatchResponse};
 use serde_json::{Map, Value, json};
 
-/// How much of an item is shown.
+/// Which fields of a key and its value the JSON output includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
-    /// The fields that an import needs.
+    /// Only the fields that `mks import` needs to restore the key.
     Data,
-    /// The data and the timestamp, and in causal keyspaces also the context of the read.
+    /// The key, its value and its timestamp. In causal keyspaces, also the causal context of the read.
     Answer,
-    /// Like [`Self::Answer`], but with the size of the value instead of the value.
+    /// The key, its timestamp and its causal context, with only the size of its value.
     Keys,
 }
 
@@ -45,7 +45,7 @@ fn put_version(into: &mut Map<String, Value>, version: &Version, detail: Detail)
     }
 }
 
-/// An item as a JSON object.
+/// Formats a key and its value or siblings as a JSON object.
 #[must_use]
 pub fn json(item: &Item, detail: Detail) -> Value {
     let mut line = Map::new();
@@ -76,13 +76,13 @@ pub fn json(item: &Item, detail: Detail) -> Value {
     Value::Object(line)
 }
 
-/// A token as text; `None` if it is empty.
+/// Encodes a binary token as text. `None` if the token is empty.
 #[must_use]
 pub fn token_text(token: &[u8]) -> Option<String> {
     (!token.is_empty()).then(|| context_text::to_text(token))
 }
 
-/// A message of a watch as a JSON object, without its token.
+/// Formats a response of a watch stream as a JSON object, without its resume token.
 #[must_use]
 pub fn watch_json(response: &WatchResponse, detail: Detail) -> Value {
     let change = |Change { item, deleted, written }: &Change| {

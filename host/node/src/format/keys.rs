@@ -3,9 +3,9 @@
 /// The cluster key, and a second one that the node accepts while the key is rotated.
 #[derive(Clone, Copy)]
 pub struct ClusterKeys {
-    /// The node signs with this key.
+    /// The key with which this node signs.
     pub own: [u8; 32],
-    /// The node only verifies with this key.
+    /// A second key during a key rotation. This node accepts its signatures, but never signs with it.
     pub second: Option<[u8; 32]>,
 }
 

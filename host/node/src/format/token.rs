@@ -40,7 +40,7 @@ const SESSION_KEY_CONTEXT: &str = "my-key-store 2026-12 session tokens, format 1
 /// Why a context token was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadToken {
-    /// Longer than [`TOKEN_BYTES_MAX`].
+    /// The token is longer than [`TOKEN_BYTES_MAX`].
     #[error("the context is {0} bytes, but a context has at most {TOKEN_BYTES_MAX}")]
     TooLong(usize),
     /// The token is malformed, or has the format of a later release.
@@ -146,7 +146,7 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// For a page of a range or scan: any span of that query, and whether the query is a scan.
+    /// For a paged range or scan: a key range within that query, and whether the query is a scan.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
@@ -155,7 +155,7 @@ impl TokenSigner {
     /// Creates the signer for the reply to `request`.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
-        // Data types have neither contexts nor session guarantees.
+        // Keyspaces with a data type (CRDT) have neither causal contexts nor session guarantees, so they need no token.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
             keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())
@@ -194,14 +194,14 @@ impl TokenSigner {
         tokens.sign_session(*cluster, &session)
     }
 
-    /// The context token for one key of a page. Empty if there is no context.
+    /// The causal context token for one key in the result of a range or scan. Empty if there is no context.
     #[must_use]
     pub fn sign_item(&self, key: &Key, context: Option<&Context>) -> Bytes {
         let signer = self.0.as_deref().zip(context);
         signer.map(|(signer, context)| signer.tokens.sign(signer.cluster, key, context)).unwrap_or_default()
     }
 
-    /// The token for the next page, which begins at the boundary `rest`. Empty if there is no next page.
+    /// The token for the next page of results, which begins at the key `rest`. Empty if there is no next page.
     #[must_use]
     pub fn next_page_token(&self, rest: Option<&Bytes>) -> Bytes {
         let list = self.0.as_deref().and_then(|signer| Some((signer.cluster, signer.list.as_ref()?)));

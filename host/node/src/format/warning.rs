@@ -4,12 +4,12 @@ use mks_logic::model::id::NodeId;
 use mks_proto::v1::Severity::{self, Critical, Note, Warning as Act};
 pub use mks_proto::v1::Warning;
 
-/// What a warning is derived from.
+/// Whether a warning comes from the view of one node, or from the shared cluster state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// The view of one node. A diagnosis collects these warnings from all nodes.
+    /// The warning comes from one node's own view, so a diagnosis must query all nodes.
     Node,
-    /// The epoch log, which all nodes share. A diagnosis takes these warnings from one node.
+    /// The warning comes from the replicated cluster state, so a diagnosis needs to query only one node.
     Cluster,
 }
 
@@ -75,7 +75,7 @@ codes! {
 }
 
 impl Code {
-    /// The code that users see. It never changes.
+    /// The name of the warning that users see. It never changes.
     #[must_use]
     pub const fn word(self) -> &'static str {
         self.row().0
@@ -86,20 +86,20 @@ impl Code {
         self.row().1
     }
 
-    /// The scope of a warning. An unknown code, from a newer release, has node scope.
+    /// Whether a warning concerns one node or the cluster. An unknown warning from a newer release concerns one node.
     #[must_use]
     pub fn scope_of(warning: &Warning) -> Scope {
         Self::ALL.iter().find(|code| code.word() == warning.code).map_or(Scope::Node, |code| code.row().2)
     }
 
-    /// A warning whose command works on any machine that reaches the cluster.
+    /// Creates a warning with a suggested shell command that an operator can run on any host that reaches the cluster.
     #[must_use]
     pub fn warn(self, text: impl Into<String>, command: impl Into<String>) -> Warning {
         let (code, severity) = (self.word().to_owned(), self.severity().into());
         Warning { code, severity, text: text.into(), command: command.into(), machine: 0, steps: Vec::new() }
     }
 
-    /// A warning whose command must run on the machine of the node `machine`.
+    /// Creates a warning with a suggested shell command that an operator must run on the host of the node `machine`.
     #[must_use]
     pub fn warn_on(self, machine: NodeId, text: impl Into<String>, command: impl Into<String>) -> Warning {
         Warning { machine: machine.0, ..self.warn(text, command) }

@@ -20,7 +20,7 @@ const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
-/// The header's name, and below its index in the HPACK static table (RFC 7541, appendix A).
+/// The name of the `:authority` header, and its index in the HPACK static table (RFC 7541, appendix A).
 const NAME: &[u8] = b":authority";
 const NAME_INDEX: usize = 1;
 /// Limits the length of an HPACK integer. The HTTP/2 library rejects longer integers too.
@@ -30,13 +30,13 @@ const SHIFT_MAX: u32 = 21;
 #[derive(Debug)]
 pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
-    /// The number of bytes of `head` received so far. The fields below describe the frame's payload.
+    /// How many bytes of the frame header have arrived. The fields below describe the frame's payload.
     seen: usize,
     /// Whether the next byte is the length of the padding at the end of the payload.
     padded: bool,
-    /// The remaining bytes before the header block.
+    /// The bytes of the frame's payload that remain before its HPACK header block.
     before: usize,
-    /// The remaining bytes of the header block.
+    /// The bytes of the frame's HPACK header block that remain to be parsed.
     headers: usize,
     /// The remaining bytes to skip: padding, the preface, or a payload without headers.
     rest: usize,
@@ -111,12 +111,12 @@ fn take<'a>(data: &mut &'a mut [u8], bytes: usize) -> &'a mut [u8] {
 /// What the next byte of a header block is part of (RFC 7541, section 6).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Part {
-    /// The first byte of a field.
+    /// The first byte of an HPACK header field.
     #[default]
     Field,
-    /// The index of an indexed field, or a size update of the dynamic table.
+    /// The table index of a whole header field, or a size update of HPACK's dynamic table.
     Known,
-    /// The index of a field's name. Zero means that a literal name follows.
+    /// The HPACK table index of a header's name. Zero means that a literal name follows.
     NameIndex,
     NameLength,
     Name,
@@ -132,14 +132,14 @@ struct Block {
     part: Part,
     /// The integer being decoded, or the remaining length of the current string.
     number: usize,
-    /// One more than the bit position of the integer's next seven bits. Zero before the integer's first byte.
+    /// The bit position of the next seven bits of the HPACK integer, plus one. Zero before the integer's first byte.
     shift: u32,
     huffman: bool,
     /// Whether the current field is `:authority`. While the name is being read, whether it matches so far.
     authority: bool,
-    /// Between `[` and `]`, where `%` is legal.
+    /// Whether the parser is inside the brackets of an IPv6 address, where `%` is legal.
     bracket: bool,
-    /// A second address has begun.
+    /// Whether the parser has reached a second address in the `:authority` value.
     list: bool,
 }
 
@@ -167,7 +167,7 @@ impl Block {
         }
     }
 
-    /// Processes a byte that is not part of a string.
+    /// Processes an HPACK byte that is not part of a string literal.
     fn byte(&mut self, byte: u8) {
         if self.shift == 0 {
             let bits = match self.part {
@@ -205,7 +205,7 @@ impl Block {
         }
     }
 
-    /// Moves to the next state after an integer is complete.
+    /// Advances the HPACK parser after it has decoded a whole integer.
     fn integer(&mut self) {
         self.part = match self.part {
             Part::NameIndex if self.number == 0 => Part::NameLength,
@@ -303,7 +303,7 @@ mod tests {
             (&*long, &*format!("10.0.0.1:7400{}", "-10-0-0-1-7400".repeat(9))),
         ] {
             for by_name in [false, true] {
-                // The list in the body must not be rewritten.
+                // An address list in a request body must not be rewritten, unlike one in a header.
                 let mut expected = connection(name, by_name);
                 let body = block(list, by_name);
                 let at = "preface".len() + HEAD_BYTES + HEAD_BYTES + body.len() + HEAD_BYTES;

@@ -13,24 +13,24 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// Requests and responses up to this size may use twice the budget, so typical ones succeed while large ones are
-/// rejected.
+/// Requests and responses up to this size are accepted until the memory in use reaches twice the budget. So small ones
+/// still succeed while large ones are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// A task that is waiting for a timer is woken within this time of the deadline.
+/// A timeout that is noticed more than this long after its deadline is blamed on this node, and restarts.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received
-/// requests, to unread responses, and to the pages of streams.
+/// requests, to unread responses, and to unread results of scans and watches.
 #[derive(Debug)]
 pub struct BufferBudget {
     pub(super) bytes_max: usize,
     /// The bytes of partly received requests.
     bytes: AtomicUsize,
-    /// The bytes that clients have not read, per [`super::Pool`].
+    /// The response bytes that clients have not read yet, for each memory pool ([`super::Pool`]).
     pub(super) unread: [AtomicUsize; 2],
-    /// Streams queue on this lock for memory, first come, first served.
+    /// Scans and watches that wait for memory queue on this lock, first come, first served.
     pub(super) waiters: Mutex<()>,
-    /// Wakes the first waiting stream when memory is released.
+    /// Wakes the first waiting scan or watch when memory is released.
     pub(super) freed: Notify,
     /// The number of connections accepted so far.
     pub(super) connections: AtomicU64,
@@ -50,7 +50,7 @@ impl BufferBudget {
     }
 }
 
-/// The part of the budget that one request holds. Dropping the share releases it.
+/// The memory that one request has reserved from the budget. Dropping this value releases the memory.
 #[derive(Debug)]
 pub(crate) struct Share {
     budget: Arc<BufferBudget>,
@@ -81,7 +81,7 @@ impl Share {
         Err(Fault::new(Reason::Busy, message))
     }
 
-    /// Reduces the share to at most `bytes`.
+    /// Releases the request's reserved memory beyond `bytes`.
     fn shrink(&mut self, bytes: usize) {
         let less = self.bytes.saturating_sub(bytes);
         if less > 0 {
@@ -156,7 +156,7 @@ impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> B
 #[derive(Debug)]
 struct MessageTimer {
     timeout: Option<Duration>,
-    /// Starts when the service first waits for the rest, so messages that arrive whole need no timer.
+    /// The timer starts only when a partly received message must wait for more data, so whole messages need no timer.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 
@@ -176,8 +176,8 @@ impl MessageTimer {
                 );
                 return Poll::Ready(tonic::Status::deadline_exceeded(message));
             }
-            // The body was not being polled at the deadline, so the client may have been waiting for this node. Restart
-            // the timeout.
+            // This node was not reading the request when the timeout expired, so the client may have been blocked by
+            // flow control. Restart the timeout.
             self.sleep = None;
         }
     }
@@ -188,7 +188,7 @@ impl MessageTimer {
 struct Framing {
     /// The number of bytes of the five-byte prefix received so far.
     head: usize,
-    /// The remaining bytes of the message.
+    /// The bytes of the current gRPC message that have not arrived yet.
     left: usize,
     /// The bytes of the message received so far, including the prefix.
     received: usize,
@@ -235,7 +235,7 @@ mod tests {
         Metered::new(Pieces::of(bytes, piece_bytes), Arc::clone(budget), None)
     }
 
-    /// Reads the next piece, and returns the bytes charged to the budget. `None` at the end of the body.
+    /// Reads the next chunk of a request body, and returns the bytes charged to the budget. `None` at the body's end.
     fn read(body: &mut Metered<Pieces>) -> Option<Result<usize, tonic::Status>> {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(&mut context) else {
@@ -276,7 +276,7 @@ mod tests {
         read(&mut second).unwrap().expect("the first request has released its memory");
     }
 
-    /// A body that yields one piece and then stays pending.
+    /// A request body that yields one chunk and then stays pending.
     struct Stalled(Option<Bytes>);
 
     impl Body for Stalled {
@@ -291,7 +291,7 @@ mod tests {
         }
     }
 
-    /// The result of polling for the next piece. `None` if there is none within 500 ms.
+    /// Polls a request body for its next chunk. `None` if there is no result within 500 ms.
     async fn next(body: &mut Metered<Stalled>) -> Option<Result<(), tonic::Status>> {
         let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
         let frame = tokio::time::timeout(Duration::from_millis(500), frame).await.ok()?;

@@ -54,7 +54,7 @@ pub enum Admission {
     Spare,
 }
 
-/// A client that is silent for this long after the last response has read the response, or never will.
+/// A closing connection is dropped after this long without data: the client has read the last response, or never will.
 const LINGER_SILENCE: Duration = Duration::from_secs(5);
 /// How long a closing connection keeps discarding the client's data.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -165,7 +165,7 @@ pub(crate) async fn secure(
     }
 }
 
-/// Logs that a connection is closed because [`Unread::stalled`] fired.
+/// Logs that a connection is closed because its client has stopped reading responses while memory is scarce.
 pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
     let (surface, client) = (surface.word(), connection.address);
     tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
@@ -182,12 +182,12 @@ pub(crate) async fn linger(mut stream: Stream) {
     }
     let mut dropped = vec![0; 64 << 10];
     let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
-    // Either way the connection ends here.
+    // Ignore a timeout, because the connection is closed in any case.
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// A stream that replays the `head` that was already read from it. All bytes pass through `change` before the reader
-/// gets them.
+/// A stream that first replays the bytes that were already read from it (`head`). The callback `change` may modify all
+/// bytes before the reader gets them.
 #[derive(Debug)]
 pub(crate) struct Rewound<S, F, const N: usize> {
     head: [u8; N],

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A response up to this size is not counted, because the call itself uses as much memory.
+/// A response up to this size is not charged to the memory budget, because any open call uses about as much memory.
 const FREE_BYTES: usize = 8 << 10;
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -21,10 +21,10 @@ pub(crate) struct Outgoing<B> {
     body: B,
     unread: Arc<Unread>,
     pool: Pool,
-    /// The rest of the current frame.
+    /// The part of the current body frame that the HTTP library has not received yet.
     rest: Bytes,
-    /// Whether a frame was sent. Later frames count even if they are small, because a stream may buffer much data
-    /// behind them.
+    /// Whether the first frame of the body was sent. Later frames are charged to the memory budget even if they are
+    /// small, because a stream may buffer much data behind them.
     has_begun: bool,
 }
 

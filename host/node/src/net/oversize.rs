@@ -1,5 +1,5 @@
-//! Rejects gRPC messages above the size limit. An ordinary call fails with a clear reason, and a session continues
-//! without the message.
+//! Rejects gRPC messages above the size limit. An ordinary call fails with a clear reason, and a `Kv.Session` stream
+//! continues without the message.
 //!
 //! The prefix of a message states its length, so an oversized message is discarded as it arrives. For a session, the
 //! operation ids are parsed from the discarded bytes, so that the client gets an error for each operation.
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 /// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
-/// The ids of the session operations that arrived in oversized messages, with the error for each message.
+/// The ids of `Kv.Session` operations that arrived in oversized messages, with the error for each message.
 #[derive(Debug, Default)]
 pub(crate) struct Refused(Mutex<Vec<(Vec<u64>, Fault)>>);
 
@@ -27,8 +27,8 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Removes and returns the rejections that are not yet reported. Each oversized message leaves one here, and an
-    /// empty message in the body.
+    /// Takes the rejections that were not yet reported to the client. Each oversized message adds one rejection, and is
+    /// replaced by an empty message in the request body.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -39,13 +39,13 @@ impl Refused {
 pub(super) struct Bounded<B> {
     body: B,
     bytes_max: usize,
-    /// For a session, collects the rejected operations, and an empty message replaces each oversized one. If `None`,
-    /// the first oversized message fails the call.
+    /// Collects the operations of oversized messages on a `Kv.Session` stream, which then continues. `None` for other
+    /// calls, which fail at the first oversized message.
     refused: Option<Arc<Refused>>,
-    /// The message prefix that is being read. `seen` of its bytes have arrived.
+    /// The five-byte prefix of the current gRPC message. `seen` counts how many of its bytes have arrived.
     head: [u8; HEAD_BYTES],
     seen: usize,
-    /// The remaining bytes of the current message.
+    /// The bytes of the current gRPC message that have not arrived yet.
     left: usize,
     /// Set while an oversized message is being discarded.
     dropped: Option<Dropped>,
@@ -73,7 +73,7 @@ impl<B> Bounded<B> {
         }
     }
 
-    /// Processes the next bytes of the body. An incomplete prefix is held back.
+    /// Processes the next bytes of the request body. An incomplete message prefix is buffered until it is complete.
     fn take(&mut self, data: &Bytes) -> Result<(), Status> {
         // The bytes before `passed` are already forwarded or discarded. `at` is the next byte to parse.
         let (mut passed, mut at) = (0, 0);
@@ -125,7 +125,7 @@ impl<B> Bounded<B> {
         Ok(())
     }
 
-    /// Forwards `data[from..to]`. A `to` of `None` means that the range ended before `data` began.
+    /// Forwards `data[from..to]` to the gRPC service. Forwards nothing if `to` is `None`.
     fn pass(&mut self, data: &Bytes, from: usize, to: Option<usize>) {
         if let Some(to) = to.filter(|to| *to > from) {
             self.passed.push_back(data.slice(from..to));
@@ -155,8 +155,8 @@ where
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 None if self.seen > 0 => {
-                    // The body ends within a prefix. Pass the bytes on, so that the service reports the error to the
-                    // client.
+                    // The request body ends in the middle of a message prefix. Forward the partial prefix, so that the
+                    // gRPC service reports the error to the client.
                     let seen = std::mem::take(&mut self.seen);
                     let head = Bytes::copy_from_slice(&self.head[..seen]);
                     return Poll::Ready(Some(Ok(Frame::data(head))));
@@ -187,7 +187,7 @@ struct Operations {
     /// The varint that is being read. `bits` of its bits have arrived.
     number: u64,
     bits: u32,
-    /// The number of bytes to skip.
+    /// The number of bytes to skip before the next protobuf varint.
     skip: u64,
     /// The id and the remaining length of the operation that is being read.
     open: Option<(u64, u64)>,
@@ -196,16 +196,16 @@ struct Operations {
 /// The meaning of the next varint in the protobuf encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Next {
-    /// The number of a field, and its wire type.
+    /// The next varint is a protobuf tag: a field number and a wire type.
     #[default]
     Field,
-    /// The length of an operation.
+    /// The next varint is the length of an encoded operation.
     Operation,
-    /// The length of another field.
+    /// The next varint is the length of a field that the parser skips.
     Length,
-    /// The id of an operation.
+    /// The next varint is the id of an operation.
     Id,
-    /// The value of another varint field.
+    /// The next varint is the value of a field that the parser skips.
     Number,
 }
 
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_session_fails_if_an_oversized_message_has_no_readable_ids() {
-        // A protobuf group, an eleven-byte varint, and an operation that is shorter than its fields.
+        // Invalid inputs: a protobuf group, an eleven-byte varint, and an operation that is shorter than its fields.
         for start in [&[0x0b][..], &[0xff; 11], &[0x0a, 1, 0x12, 9]] {
             let message = [start, &[0; 200]].concat();
             let refused = Arc::new(Refused::default());

@@ -27,11 +27,11 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The one method that reports an oversized message per operation, because its stream must continue.
+/// The only gRPC method whose stream survives an oversized message. Each operation in that message gets an error.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// A connection is closed if the preface has not arrived within this time.
+/// A connection is closed if the HTTP/2 preface has not arrived within this time.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client connection may stay open before its first call. Some clients connect early, and their libraries
 /// reconnect after a graceful close.
@@ -61,9 +61,9 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time that an operator's request may take, even if client deadlines are limited to less.
+/// The minimum time that an admin request may take, even if the configured limit on client deadlines is lower.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
-/// Time added to the longest deadline, for building the response and for slow request bodies.
+/// A call's timeout exceeds the longest client deadline by this much, to allow for slow uploads and for the response.
 const CALL_GRACE: Duration = Duration::from_secs(5);
 /// The allowance for the encoding of one batch item, beyond its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 64;
@@ -191,7 +191,7 @@ impl Server {
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
                 match left {
                     Ok(ended) => ended,
-                    // A call arrived just before the shutdown, so finish serving it.
+                    // A call arrived just before the idle connection began to close, so finish serving that call.
                     Err(_) if served_connection.is_used() => connection.await,
                     // The client ignored the graceful shutdown.
                     Err(_) => return,
@@ -274,7 +274,7 @@ impl ServedConnection {
         response
     }
 
-    /// Whether a call was accepted, or is waiting for its response.
+    /// Whether this connection has had an accepted call, or has a call that is waiting for its response.
     fn is_used(self: &Arc<Self>) -> bool {
         // The connection's task and its service hold one reference each. Every call without a response holds another.
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
@@ -311,7 +311,7 @@ fn code_of(response: &Response<Body>) -> Option<Code> {
     response.headers().get(Status::GRPC_STATUS).map(|value| Code::from_bytes(value.as_bytes()))
 }
 
-/// `OK`, or the reason of an error.
+/// The outcome of a gRPC call as text: `OK`, or the name of the error's reason.
 fn outcome_of(response: &Response<Body>) -> String {
     match Status::from_header_map(response.headers()) {
         None if response.status() == StatusCode::OK => "OK".to_owned(),
@@ -425,7 +425,7 @@ mod tests {
 
     /// The HEADERS frame of a call that has no body and the given `:authority`.
     fn call(stream: usize, authority: &str) -> Vec<u8> {
-        // POST, http, the path `/`, and the authority as a string.
+        // The HPACK encoding of the method POST, the scheme http, the path `/`, and a literal `:authority`.
         let headers = [&[0x83, 0x86, 0x84, 0x41, authority.len() as u8][..], authority.as_bytes()].concat();
         frame(1, 0x05, stream, &headers)
     }

@@ -1,7 +1,8 @@
-//! Limits the memory of responses and stream pages that clients have not read. All connections share this memory.
+//! Limits the memory of responses that clients have not read yet. All connections share this memory.
 //!
 //! A client that stops reading must not affect other clients:
-//! - Streams have their own pool, so they never take memory from responses. They wait for memory before each page.
+//! - Scans and watches have their own pool, so they never take memory from other responses. They wait for memory before
+//!   each page of results.
 //! - While a pool is more than half full, stalled connections are closed.
 
 use super::budget::{BufferBudget, SMALL_BYTES};
@@ -15,13 +16,13 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// One connection may use at most one part in this many of the response pool, so that a slow reader does not starve
-/// others.
+/// One connection may use at most the response memory divided by this number, so that a slow reader can't starve other
+/// clients.
 const PARTS: usize = 4;
-/// The memory that a stream reserves before it knows the size of its page. It is the default limit on the size of a
-/// value.
+/// The memory that a scan or watch reserves before it knows the size of its next page of results. It equals the default
+/// size limit of a value.
 const PAGE_BYTES: usize = 4 << 20;
-/// A connection has stalled if one chunk of a response has been unwritten for this long.
+/// A connection counts as stalled if a chunk of a response has waited this long to be written to the socket.
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
@@ -30,7 +31,7 @@ const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 pub(crate) enum Pool {
     #[default]
     Answers,
-    /// Scans and watches.
+    /// The memory pool for the results of scans and watches.
     Streams,
 }
 
@@ -40,7 +41,7 @@ pub struct Unread {
     budget: Arc<BufferBudget>,
     /// The unread bytes per [`Pool`].
     bytes: [AtomicUsize; 2],
-    /// The chunks that the HTTP library has taken but not written, in order, each with the time when it was taken.
+    /// The response chunks that the HTTP library holds but has not written yet, each with the time of its handover.
     unwritten: Mutex<BTreeMap<u64, Instant>>,
     sending: Notify,
     /// The sequence number of the connection within this process, starting at 1.
@@ -48,14 +49,13 @@ pub struct Unread {
 }
 
 impl Unread {
-    /// Creates the tracker for a new connection.
     pub(crate) fn new(budget: Arc<BufferBudget>) -> Arc<Self> {
         let connection = 1 + budget.connections.fetch_add(1, Ordering::Relaxed);
         let (bytes, unwritten, sending) = Default::default();
         Arc::new(Self { budget, bytes, unwritten, sending, connection })
     }
 
-    /// The unread bytes in `pool`: of this connection, and of all connections.
+    /// The unread response bytes in `pool`: first for this connection, then for all connections.
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
         (load(&self.bytes), load(&self.budget.unread))
@@ -66,8 +66,7 @@ impl Unread {
         node.0.rotate_left(32) ^ self.connection
     }
 
-    /// The bytes of further responses that this connection may request. The amount shrinks as unread responses
-    /// accumulate.
+    /// The memory that is still available for responses on this connection. It shrinks as unread responses accumulate.
     pub(crate) fn available(&self) -> usize {
         let (bytes_max, (own, all)) = (self.budget.bytes_max, self.used(Pool::Answers));
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
@@ -89,8 +88,8 @@ impl Unread {
         (self.used(Pool::Streams).1 + bytes <= limit).then(|| Reservation::new(Arc::clone(self), Pool::Streams, bytes))
     }
 
-    /// Waits for memory for the next page of a stream. The future must be polled or dropped, because other streams
-    /// queue behind it.
+    /// Waits for memory for the next page of results of a scan or watch. The future must be polled or dropped, because
+    /// other streams queue behind it.
     pub(crate) async fn reserve_page(self: &Arc<Self>) -> Reservation {
         let _first_in_line = self.budget.waiters.lock().await;
         loop {
@@ -101,7 +100,7 @@ impl Unread {
         }
     }
 
-    /// Reserves memory for a page that a stream reads ahead, if the pool stays at most half full.
+    /// Reserves memory to prefetch a page of results, if the memory pool for streams stays at most half full.
     pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Reservation> {
         self.try_reserve(self.budget.bytes_max / 2)
     }
@@ -110,8 +109,8 @@ impl Unread {
         self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the HTTP library has taken a chunk. The chunk counts as unwritten until the returned guard is
-    /// dropped.
+    /// Records that the HTTP library has taken a chunk of a response. The chunk counts as unwritten until the returned
+    /// guard is dropped.
     pub(super) fn send(self: &Arc<Self>) -> Unwritten {
         let mut unwritten = self.unwritten();
         let number = unwritten.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -137,7 +136,7 @@ impl Unread {
     }
 }
 
-/// A guard that marks one chunk as unwritten until it is dropped.
+/// A guard that marks one chunk of a response as not yet written to the socket, until the guard is dropped.
 #[derive(Debug)]
 pub(super) struct Unwritten {
     unread: Arc<Unread>,
@@ -150,7 +149,7 @@ impl Drop for Unwritten {
     }
 }
 
-/// Memory reserved for a response or a page. Dropping the reservation releases it.
+/// Memory reserved for a response, or for a page of a scan or watch. Dropping the reservation releases the memory.
 #[derive(Debug)]
 pub struct Reservation {
     unread: Arc<Unread>,
@@ -190,7 +189,7 @@ impl Reservation {
         let (who, held, limit) = if all > pool_max {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
-            // A client that has read all earlier responses is exempt from the connection's limit.
+            // The per-connection memory limit applies only if the client has earlier responses that it has not read.
             ("this client has", own, part)
         } else {
             return Ok(());

@@ -116,9 +116,9 @@ impl Tracer {
         Span(Box::new(SpanBuilder::from_name(name).with_kind(kind).start_with_context(&self.0.0, &parent.context())))
     }
 
-    /// Exports the last spans.
+    /// Flushes the remaining spans to the trace collector.
     pub(crate) async fn close(self) {
-        // The export needs the runtime, so this must not block it. `Logged` reports a failure.
+        // The flush blocks, and needs the async runtime, so it runs on another thread. The exporter logs any failure.
         drop(tokio::task::spawn_blocking(move || self.0.1.shutdown_with_timeout(FLUSH_TIMEOUT)).await);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
-/// A node's clocks. The event loop passes their time to the logic, and the peer connections put it into each frame.
+/// A node's wall clock and monotonic clock. The event loop reads them, and each frame to a peer carries their time.
 #[derive(Debug)]
 pub struct NodeClock {
     began: Instant,
@@ -28,18 +28,18 @@ impl NodeClock {
         Now { mono_us: self.began.elapsed().as_micros() as u64, wall_ms }
     }
 
-    /// Converts a monotonic time of the logic to an [`Instant`].
+    /// Converts a monotonic time, as the node's state machine uses it, to an [`Instant`].
     #[must_use]
     pub fn instant(&self, mono_us: u64) -> Instant {
         self.began + Duration::from_micros(mono_us)
     }
 
-    /// Publishes the latest value of the logic's hybrid logical clock (HLC). The event loop calls this.
+    /// Publishes the latest value of the node's hybrid logical clock (HLC). The event loop calls this.
     pub fn set_hlc(&self, latest: Hlc) {
         self.latest.store(latest.0, Ordering::Relaxed);
     }
 
-    /// The clock values for an outgoing frame: the HLC, raised to at least the wall clock, and the wall clock.
+    /// Returns two times for a frame to a peer: the hybrid logical clock (at least the wall time), and the wall time.
     #[must_use]
     pub fn frame(&self) -> Clocks {
         let wall_ms = self.now().wall_ms;

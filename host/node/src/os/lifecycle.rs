@@ -15,16 +15,16 @@ pub struct Opened {
     pub adapter: String,
 }
 
-/// The phase of a node: it opens its store, loads its digests, and then serves. The startup code writes the phase, and
-/// the API handlers read it.
+/// How far a node has started: it opens its store, loads its anti-entropy digests, and then serves requests. The
+/// startup code writes this state, and the API handlers read it.
 #[derive(Default)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Lifecycle {
-    /// Set when the store is open.
+    /// The node's store, once it has been opened.
     pub opened: OnceLock<Opened>,
     /// The progress of a copy of the store to another engine, as text.
     pub copying: ArcSwapOption<String>,
-    /// The number of records read so far to compute the digests.
+    /// The number of records read so far to compute the anti-entropy digests at startup.
     pub digested: AtomicU64,
     /// The node has handed over all its data. It exits after load balancers had time to notice.
     pub has_handed_over: AtomicBool,

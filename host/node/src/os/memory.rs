@@ -13,8 +13,8 @@ const MIB: u64 = 1 << 20;
 
 /// The memory that an idle node needs for its code, threads and digests.
 const BASE_BYTES: u64 = 96 * MIB;
-/// Without a memory limit, the metadata cache gets the machine's memory divided by this, or the minimum below if that
-/// is more.
+/// Without a memory limit, the metadata cache gets the host's RAM divided by this number, but at least
+/// [`META_CACHE_BYTES_MIN`].
 const META_CACHE_DIVISOR: u64 = 16;
 const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
 /// Without a memory limit: the buffer sizes for incoming requests, and for outgoing messages to one peer.
@@ -23,25 +23,25 @@ const OUTBOX_BYTES: usize = 128 << 20;
 /// Without a memory limit, the buffer for incoming requests holds at least this many batches of the largest size.
 const INTAKE_BATCHES: usize = 4;
 
-/// The memory that each part of a node may use, bytes.
+/// The memory that each component of a node may use, in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// The whole process. `None`: there is no limit.
+    /// The memory limit of the whole process, if there is one.
     pub limit: Option<u64>,
-    /// Block cache and write buffers of each storage engine.
+    /// The memory for the block cache and write buffers of each storage engine.
     pub engine: u64,
-    /// The cache of record metadata.
+    /// The memory for the cache of record metadata.
     pub meta_cache: u64,
-    /// Requests that are being received. Unread responses and unread stream pages each have a budget of the same size.
+    /// The memory for partly received requests. Unread responses and unread stream results each get the same amount.
     pub intake: usize,
-    /// Outgoing messages that are queued for one peer.
+    /// The memory for outgoing messages that are queued for one peer.
     pub outbox: usize,
-    /// The configured limits, with the sizes of queues lowered to fit.
+    /// The node's configured limits, with queue sizes lowered to fit the memory limit.
     pub limits: Limits,
 }
 
 impl Budget {
-    /// The budget of a node without a limit.
+    /// The memory budget of a node that has no memory limit.
     #[must_use]
     pub fn unlimited(engine: u64, limits: &Limits, machine_bytes: u64) -> Self {
         Self {
@@ -56,8 +56,9 @@ impl Budget {
 
     /// Fits this budget into `limit`, for a node with `engines` storage engines. Only the metadata cache can grow.
     ///
-    /// Of the memory above the base, the engines get at most two fifths, and each large queue a sixteenth. The queues
-    /// are seldom full together, so the metadata cache gets all that the engines leave, and shrinks under pressure.
+    /// Of the memory beyond an idle node's needs, the engines get at most two fifths, and each large queue a sixteenth.
+    /// The queues are seldom full together, so the metadata cache gets all that the engines leave, and shrinks under
+    /// pressure.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);

@@ -45,9 +45,9 @@ use writer::write_jobs;
 pub struct Disk {
     meta_cache: Arc<dyn MetaCache>,
     partition_bits: u8,
-    /// Jobs for the writer thread since the last dispatch.
+    /// Jobs for the writer thread that are buffered until the next [`Disk::dispatch`].
     pending_writes: Vec<Job>,
-    /// Point reads since the last dispatch.
+    /// Single-key reads that are buffered until the next [`Disk::dispatch`].
     pending_reads: Vec<Job>,
     writes: Sender<Vec<Job>>,
     reads: Sender<Vec<Job>>,
@@ -98,7 +98,7 @@ impl Disk {
         })
     }
 
-    /// Queues a job. If the job is a digest read that hits the metadata cache, returns its result and wakes no thread.
+    /// Queues a disk job. If the metadata cache can answer a digest read, returns the result at once instead.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
         if let Job::Read(ReadJob { key, want: Want::Digest, .. }) = &job

@@ -59,7 +59,7 @@ pub enum ExitReason {
     Fenced(NodeId),
 }
 
-/// The dependencies of the event loop: the logic, its sources of input, and the receivers of its effects.
+/// The event loop's dependencies: the node's state machine, its sources of input, and the receivers of its effects.
 #[expect(missing_debug_implementations, reason = "made of trait objects and queues")]
 pub struct EventLoopParts {
     /// The state machine that makes all decisions.
@@ -70,12 +70,12 @@ pub struct EventLoopParts {
     pub disk: Disk,
     /// The digests of the stored records. The event loop updates their list of keyspaces.
     pub digests: Arc<SharedDigests>,
-    /// Plugins on trial. The event loop notifies them when their keyspaces change.
+    /// Runs candidate plugins on trial. The event loop passes it each new cluster state.
     pub shadows: Arc<Shadows>,
     /// What the outgoing streams to all peers share, including the node's clock.
     pub links: LinkParts,
     pub metrics: Arc<Metrics>,
-    /// `None` if tracing is off.
+    /// Creates the spans of traced requests. `None` if tracing is off.
     pub tracer: Option<Tracer>,
     /// Client requests from the gRPC and HTTP handlers.
     pub calls: mpsc::Receiver<Call>,
@@ -85,7 +85,7 @@ pub struct EventLoopParts {
     pub events: mpsc::Receiver<Event>,
     /// Each new cluster state from the epoch log.
     pub states: watch::Receiver<Arc<State>>,
-    /// Entries that the logic proposes to the epoch log.
+    /// Carries the entries that the node's state machine proposes to the epoch log.
     pub proposals: mpsc::Sender<Entry>,
     /// Signs and sends gossip datagrams.
     pub gossip: GossipSender,
@@ -97,30 +97,30 @@ pub struct EventLoopParts {
     pub view: Arc<ArcSwap<NodeView>>,
 }
 
-/// A client request that the logic has not answered yet.
+/// A client request that the node's state machine has not answered yet.
 struct PendingRequest {
     waiter: Waiter,
-    /// `None` for a long poll, which metrics do not count.
+    /// The kind of the operation, for metrics. `None` for a watch's long poll, which metrics do not count.
     kind: Option<OperationKind>,
     since: Instant,
 }
 
 struct EventLoop {
     parts: EventLoopParts,
-    /// A buffer that is reused for the effects of each step.
+    /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// Results of reads that hit the metadata cache. They become inputs of the logic right after the current step.
+    /// Results of reads that hit the metadata cache. The state machine receives them right after the current input.
     cache_hits: VecDeque<Done>,
-    /// The number of tickets issued so far. A ticket matches a reply of the logic to its client request.
+    /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
     waiting: BTreeMap<Ticket, PendingRequest>,
     links: BTreeMap<NodeId, Link>,
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// Peers whose ring differs from this node's in the same epoch, each with the epoch in which that was last logged.
+    /// Peers that have a different ring than this node for the same epoch, each with the epoch of the last error log.
     forked: BTreeMap<NodeId, Epoch>,
-    /// The logic's statistics at the last update of the metrics, which are increased by the difference.
+    /// The node's statistics at the last metrics update. The next update adds the difference to the counters.
     last_stats: Stats,
     last_sync_stats: SyncStats,
     last_scrub_stats: ScrubStats,
@@ -205,8 +205,8 @@ impl EventLoop {
         }
     }
 
-    /// Sets the timer to the logic's next wake-up time. An early tick is harmless, so a pending timer is only moved to
-    /// an earlier time.
+    /// Sets the timer to the time at which the state machine next needs a tick. An early tick is harmless, so a pending
+    /// timer is only moved to an earlier time.
     fn arm_timer(&self, mut wake: std::pin::Pin<&mut Sleep>) {
         let wake_at = self.parts.node.next_wake().map(|at_us| self.parts.links.clock.instant(at_us));
         let wake_at = wake_at.unwrap_or_else(|| Instant::now() + Duration::from_secs(1));
@@ -231,7 +231,7 @@ impl EventLoop {
             }
             Event::Link { peer, up } => {
                 if up && let Some(link) = self.links.get(&peer) {
-                    // The peer may have restarted with another IP address.
+                    // Resolve the peer's name again, because the peer may have restarted with another IP address.
                     self.addresses.lookup(peer, link.address().to_owned());
                 }
                 self.step(Input::Link { peer, up });
@@ -250,7 +250,8 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts a repair. Replies with the statistics from before the start, and the amount of work in `demanded`.
+    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, except
+    /// that `demanded` includes the newly queued comparisons.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -260,7 +261,8 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub. Replies with the statistics from before the start, and the amount of work in `demanded`.
+    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, except that
+    /// `demanded` includes the newly queued partitions.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -273,8 +275,8 @@ impl EventLoop {
         self.step_traced(input, None);
     }
 
-    /// Passes one input to the logic and executes the resulting effects. Repeats that for each read that hit the
-    /// metadata cache.
+    /// Passes one input to the node's state machine and executes the resulting effects. Then does the same with the
+    /// result of each read that hit the metadata cache.
     fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
         let mut effects = std::mem::take(&mut self.effects);
         let mut next = Some(input);
@@ -307,7 +309,7 @@ impl EventLoop {
                 }
             }
             Effect::Disk(job) => self.cache_hits.extend(self.parts.disk.submit(job)),
-            // One queued proposal is enough: the logic proposes a dropped entry again.
+            // Drop the proposal if another one is already queued. The state machine proposes a dropped entry again.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
         }
@@ -322,8 +324,8 @@ impl EventLoop {
         }
     }
 
-    /// Applies a new cluster state. Opens and closes peer links to match its members, and passes the state to the
-    /// handlers and the logic.
+    /// Applies a new cluster state: opens and closes peer connections to match the members, and passes the state to the
+    /// API handlers and the node's state machine.
     fn apply_state(&mut self, state: Arc<State>) {
         let me = self.parts.me;
         let left = self.links.keys().copied().filter(|node| !state.members.contains_key(node)).collect::<Vec<NodeId>>();
@@ -355,14 +357,14 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // A node that was removed from the cluster does not exit here: the epoch log reports the reason to it.
+        // A node that was removed from the cluster does not exit here. The epoch log stops it, with the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }
         self.publish();
     }
 
-    /// Publishes the [`NodeView`], updates the metrics, and logs what the logic has noticed since the last call.
+    /// Publishes this node's status ([`NodeView`]), updates the metrics, and logs events such as peers going down.
     fn publish(&mut self) {
         self.traced.iter_mut().for_each(Steps::expire);
         for (node, alive) in self.parts.node.take_liveness_changes() {

@@ -22,14 +22,14 @@ const ANSWER_WAIT: Duration = Duration::from_secs(8);
 /// The first and the longest pause of the exponential backoff between two rounds of join requests.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The time between two log lines that report why this node is still waiting.
+/// The time between two log lines that report why this node is still waiting to join the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// How long this node waits to replicate the entry that admitted it, before it sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
-/// The timeout for adding a learner. After that, the reconciliation loop retries.
+/// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
 
-/// Sends join requests until the cluster state has this process's boot id, or the node is permanently rejected.
+/// Sends join requests until the cluster has admitted this start of the node, or has rejected the node permanently.
 pub(super) async fn join(core: Arc<Core>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;
@@ -66,8 +66,8 @@ pub(super) async fn join(core: Arc<Core>) {
     keep_addresses(&core).await;
 }
 
-/// Registers this node's addresses again whenever the log has other ones. That happens if another member took one of
-/// the addresses while this node was unreachable.
+/// Registers this node's addresses again whenever the epoch log lists different addresses for this node. That happens
+/// if another member took over an address while this node was unreachable.
 async fn keep_addresses(core: &Arc<Core>) {
     let mut state = core.state.clone();
     let (mut reported_addresses, mut reported) = (BTreeSet::new(), false);
@@ -102,8 +102,8 @@ enum JoinError {
     Later(String),
 }
 
-/// Sends a join request to this node, if it is the leader, and then to each reachable node until one admits or rejects
-/// it. `reported_addresses` collects the addresses that other nodes have discovered.
+/// Tries to join through this node, if it is the leader, and then through each reachable node, until a response admits
+/// or rejects this node. `reported_addresses` collects the member addresses that other nodes report.
 async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
@@ -154,7 +154,7 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
     }
 }
 
-/// Serves a join request: admits the node if this node is the leader, and forwards the request otherwise.
+/// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
 pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
     if core.is_leader() {
@@ -175,7 +175,7 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     }
 }
 
-/// Admits a node as the leader: commits its entry and adds it as a Raft learner. Admissions run one at a time.
+/// On the leader, admits a node: commits its join to the log and adds it as a Raft learner. Joins run one at a time.
 async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());
@@ -187,8 +187,8 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // The level may rise before the entry below is committed. A node that does not support the new level then can't
-    // apply the log up to its own entry. It retries and is rejected here, so it never takes part.
+    // The cluster's feature level may rise between this check and the commit of the join. A joining node that is too
+    // old for the new level then can't apply the log, retries, and fails this check. So it never takes part.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());

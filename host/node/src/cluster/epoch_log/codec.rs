@@ -1,7 +1,7 @@
-//! The encoding of everything that the epoch log stores or sends: a format byte, then postcard.
+//! The encoding of everything that the epoch log stores or sends: a format byte, then the value in postcard format.
 //!
-//! Later releases can extend two things. The state gets new fields at its end, and is prefixed with its level from
-//! level 1 on. A message can be followed by an extension, which older releases neither send nor read.
+//! Later releases can extend two things. The cluster state can get new fields at its end, and starts with its feature
+//! level unless that level is 0. A message can be followed by an extension, which older releases neither send nor read.
 
 use mks_logic::port::StoreError;
 use serde::Serialize;
@@ -9,13 +9,12 @@ use serde::de::DeserializeOwned;
 
 /// The first byte of every stored value and every message. It identifies the format.
 const FORMAT: u8 = 7;
-/// First byte of a state of level 1 or higher. The level follows it, and then the state.
+/// The format byte of a cluster state at feature level 1 or higher. The level and then the state follow this byte.
 ///
-/// A release that does not know this byte rejects the state. It would otherwise silently ignore the fields of the
-/// level.
+/// An old release rejects this unknown byte, and so can't silently ignore the fields that newer levels have added.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Padding for a state of an earlier release, so that fields added since then decode as zero. Each new field consumes
-/// one byte.
+/// Zeros appended to a cluster state from an earlier release, so that fields added since that release decode as zero.
+/// Each new field consumes one byte.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
 /// Why a value could not be encoded or decoded.
@@ -23,22 +22,22 @@ const MISSING_FIELDS: [u8; 64] = [0; 64];
 pub(super) enum CodecError {
     #[error("no bytes where a {0} was expected")]
     Empty(&'static str),
-    /// The format byte is unknown.
+    /// The first byte names a format that this release does not know.
     #[error("a {what} has format {found}, but this release reads format {FORMAT}")]
     Format { what: &'static str, found: u8 },
-    /// postcard failed on the bytes after the format byte.
+    /// Serialization or deserialization with postcard failed.
     #[error("not a {what}: {error}")]
     Body { what: &'static str, error: String },
 }
 
 type Encoded = Result<Vec<u8>, CodecError>;
 
-/// Encodes `value`; `what` names it in errors.
+/// Encodes `value` after a format byte. `what` names the value in error messages.
 pub(super) fn encode<T: Serialize>(what: &'static str, value: &T) -> Encoded {
     postcard::to_extend(value, vec![FORMAT]).map_err(|error| CodecError::Body { what, error: error.to_string() })
 }
 
-/// Decodes what [`encode`] wrote.
+/// Decodes a value that [`encode`] has encoded.
 pub(super) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, CodecError> {
     postcard::from_bytes(body(what, bytes)?).map_err(|error| CodecError::Body { what, error: error.to_string() })
 }
@@ -57,7 +56,7 @@ pub(super) fn encode_extended<T: Serialize, N: Serialize>(what: &'static str, va
     encode(what, &(value, new))
 }
 
-/// Decodes what [`encode_extended`] wrote. A message of an older release gets the default extension.
+/// Decodes a message and its extension. A message from an older release has no extension, and gets the default.
 pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default>(
     what: &'static str,
     bytes: &[u8],
@@ -68,7 +67,7 @@ pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default
     Ok((value, new))
 }
 
-/// Encodes a value that ends with a state of this level.
+/// Encodes a value whose last field is a cluster state at feature level `level`.
 pub(super) fn encode_state<T: Serialize>(level: u32, value: &T) -> Encoded {
     if level == 0 {
         return encode("state", value);
@@ -77,14 +76,14 @@ pub(super) fn encode_state<T: Serialize>(level: u32, value: &T) -> Encoded {
     bytes.map_err(|error| CodecError::Body { what: "state", error: error.to_string() })
 }
 
-/// Decodes what [`encode_state`] wrote, in this release or in an earlier one.
+/// Decodes a cluster state that [`encode_state`] has encoded, in this release or in an earlier one.
 pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (_, state) = split_level(bytes)?;
     postcard::from_bytes(&[state, &MISSING_FIELDS].concat())
         .map_err(|error| CodecError::Body { what: "state", error: error.to_string() })
 }
 
-/// The level of an encoded state. It can be read even if a newer release wrote the state.
+/// The feature level of an encoded cluster state. The level is readable even if a newer release wrote the state.
 pub(super) fn level_of(state: &[u8]) -> Result<u32, CodecError> {
     split_level(state).map(|(level, _)| level)
 }
@@ -139,7 +138,7 @@ mod tests {
         assert_eq!(decode_state::<New>(&after), Ok((7, vec![8], 300, Some(1))));
         assert_eq!(level_of(&after), Ok(300));
         assert_eq!(decode::<Old>("state", &after), Err(CodecError::Format { what: "state", found: 8 }));
-        // Nodes store these bytes: later releases must read them.
+        // Nodes have these encoded bytes on disk, so later releases must still decode them.
         assert_eq!(encode_state::<New>(300, &(7, vec![8], 300, Some(1))).unwrap(), [8, 172, 2, 7, 1, 8, 172, 2, 1, 1]);
     }
 }

@@ -1,5 +1,5 @@
-//! Logs when the leader or a member becomes unreachable, and when it is back. openraft would repeat these messages
-//! several times a second, so its own are turned off.
+//! Logs when the Raft leader or a member becomes unreachable, and when it is reachable again. openraft's own messages
+//! about this are turned off, because they repeat several times a second.
 
 use super::shared::Core;
 use mks_logic::cluster::State;
@@ -11,9 +11,9 @@ use tracing::{info, warn};
 /// The log filter for openraft's own messages.
 pub const OPENRAFT_DIRECTIVES: &str = "openraft=error,openraft::replication=off,openraft::core::raft_core=off";
 
-/// A missing leader is logged after this long. An election, or a restart of the leader, takes less.
+/// A warning is logged when Raft has had no leader for this long. A normal election or leader restart is shorter.
 const LEADERLESS_WAIT: Duration = Duration::from_secs(5);
-/// After this long, a new leader has had a response from every member that is up.
+/// A new leader waits this long before it logs members as unreachable, so that all live members can respond first.
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
 
 /// The last logged reachability of the leader and the members.
@@ -25,7 +25,8 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    /// Logs what has changed since the last check. `leads` is the time when this node became the leader, if it is one.
+    /// Logs changes in the reachability of the leader and the members. `leads` is the time when this node became the
+    /// leader, or `None` on a follower.
     pub(super) fn check(&mut self, core: &Core, state: &State, leads: Option<Instant>) {
         let metrics = core.metrics();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();

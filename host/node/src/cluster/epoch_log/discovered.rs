@@ -1,4 +1,4 @@
-//! The peer addresses at which members have answered. They override the addresses in the log until the log is updated.
+//! Tracks the addresses at which members have actually responded. These override outdated addresses in the epoch log.
 
 use super::wire::Join;
 use mks_logic::cluster::State;
@@ -6,22 +6,23 @@ use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The most addresses that one discovery round probes. In a large cluster, a few members are enough to find the others.
+/// The most addresses that a node probes in one search for members. A few members are enough to find all others.
 pub(super) const PROBES_MAX: usize = 64;
 
-/// The peer addresses at which members were discovered. Each is valid until the log records that member's next start.
+/// The addresses at which members were found. Each is valid until the epoch log records that member's next start.
 #[derive(Debug, Default)]
 pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// The member's boot id in the log at the time of discovery. The entry with its next boot id also has its address.
+    /// The member's boot id when its address was discovered. A new boot id in the epoch log makes that address
+    /// obsolete.
     boot_id: u128,
     address: String,
 }
 
 impl Discovered {
-    /// Records that `node` listens at the peer address `address`, and removes any other member's claim to that address.
+    /// Records that `node` listens at `address`, and forgets any other member that was discovered at that address.
     pub(super) fn record(&self, state: &State, node: NodeId, address: &str) {
         let Some(member) = state.members.get(&node) else { return };
         let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -37,7 +38,7 @@ impl Discovered {
         }
     }
 
-    /// The peer address of a member: the discovered one, or else the one in the log.
+    /// The address at which a member was discovered, or else the address that the epoch log lists for that member.
     pub(super) fn address(&self, state: &State, node: NodeId) -> Option<String> {
         let member = state.members.get(&node)?;
         let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,7 +47,7 @@ impl Discovered {
         (!address.is_empty()).then(|| address.clone())
     }
 
-    /// The discovered addresses that differ from those in the log.
+    /// The discovered addresses of members for which the epoch log lists a different address.
     pub(super) fn all(&self, state: &State) -> Vec<String> {
         let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let differs = |(node, location): &(&NodeId, &Location)| {

@@ -1,4 +1,4 @@
-//! Fencing: stops this process when the cluster state shows that it must not take part, or when Raft has failed.
+//! Fencing: stops this process when the cluster has removed or replaced it, or when Raft has failed.
 
 use super::interface::Fence;
 use super::shared::Core;
@@ -6,7 +6,7 @@ use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 
-/// Stops the node when it has left, when another process has started with its identity, or when Raft has failed.
+/// Stops this node if it has left the cluster, if another process uses its identity, or if Raft has failed.
 pub(super) async fn watch_fences(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
@@ -26,8 +26,8 @@ pub(super) async fn watch_fences(core: Arc<Core>) {
     }
 }
 
-/// Why this process must stop according to `state`, if it must. Between calls, `granted` tracks whether the process was
-/// admitted, and `leaving` whether the node was asked to leave.
+/// Returns the reason why this process must stop, if the cluster state shows one. Between calls, `granted` remembers
+/// that the cluster admitted this process, and `leaving` that this node was asked to leave.
 fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
     let (node, supported) = (core.options.node, core.options.level);
     if state.level > supported {
@@ -52,7 +52,7 @@ fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) 
     fence.map(|refusal| Fence::MustStop(refusal.to_string()))
 }
 
-/// The error message for a node whose release does not support the cluster's level.
+/// The error message for a node whose release does not support the cluster's feature level.
 pub(super) fn old_release(node: NodeId, level: u32, supported: u32) -> String {
     format!(
         "{node} runs a release that supports feature levels up to {supported}, but the cluster is at level {level}. \

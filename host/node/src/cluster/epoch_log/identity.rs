@@ -1,5 +1,5 @@
-//! The identity of a data directory and its boot ids. The identity is created with the directory, and checked at every
-//! start.
+//! Stores which node and cluster a data directory belongs to, and a random id for each start on it (the boot id). This
+//! identity is created with the directory, and checked at every start.
 
 use super::codec::{decode, encode};
 use super::options::StartError;

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The replicated log of the cluster configuration. Every member applies the same entries in the same order.
 pub trait EpochLog: Send + Sync {
-    /// Proposes an entry, and forwards it if another node is the leader. Returns when this node has applied the entry.
+    /// Appends an entry to the log, through the leader if necessary. Returns when this node has applied the entry.
     fn propose(&self, entry: Entry) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
     /// Subscribes to the cluster state.
@@ -23,7 +23,6 @@ pub trait EpochLog: Send + Sync {
 pub struct LogStatus {
     /// The current leader, if this node knows of one.
     pub leader: Option<NodeId>,
-    /// Raft term.
     pub term: u64,
     /// The index of the last entry that this node has applied.
     pub applied: u64,
@@ -36,7 +35,7 @@ pub struct LogStatus {
 /// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The state machine rejected the entry.
+    /// The entry was committed, but the cluster's state machine rejected the change as invalid.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// No majority of the voters is reachable. Reads and writes of data still work.

@@ -13,18 +13,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// The longest time between two checks of whether the members should be queried.
+/// The longest time between two checks of whether the leader should query the members' feature levels.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of a status request.
+/// The timeout for querying the feature level of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// The first and the longest pause of the exponential backoff between two rounds of queries.
+/// The initial and maximum backoff between two rounds of querying the members' feature levels.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The boot id of each member that must support a level before the cluster can reach it.
+/// The current boot id of each member that is not dead. A feature level needs the support of all these members.
 type MemberBootIds = BTreeMap<NodeId, u128>;
 
-/// Runs until the cluster has the highest level that this release supports. It acts only while this node is the leader.
+/// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
+/// level that this release supports.
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut asked = MemberBootIds::new();
@@ -72,8 +73,8 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// The level that `node` supports, if the process with `boot_id` responded. The first release sends no boot id, and
-/// supports no level.
+/// The highest feature level that `node` supports, if the response came from its process with `boot_id`. A node of the
+/// first release sends no boot id, so the result is `None`.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -88,9 +89,9 @@ async fn raise(core: &Core, entry: Entry) {
     }
 }
 
-/// Logs which members keep the level from rising, whenever that list changes.
+/// Logs which members keep the cluster's feature level from rising, whenever that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // Before the ring is formed, the level matters only with access control, which needs it to form the ring.
+    // While the cluster is still forming, a low feature level is a problem only if access control must be turned on.
     if state.ring.is_none() && !core.options.users {
         return;
     }

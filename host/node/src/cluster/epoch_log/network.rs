@@ -39,7 +39,7 @@ const ENTRIES_WAIT: Duration = Duration::from_secs(6);
 const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A large send releases its permit after this long, and continues without it.
+/// A large message to a learner counts against the limit on concurrent sends for at most this long.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// When each node last answered an AppendEntries call of this node.
@@ -58,7 +58,7 @@ impl LastContact {
     }
 }
 
-/// Raft's metrics. They are set after Raft has started.
+/// A subscription to openraft's metrics. It is unset until Raft has started.
 pub(super) type Metrics = Arc<OnceLock<watch::Receiver<RaftMetrics<u64, BasicNode>>>>;
 
 /// Creates a [`Connection`] for each node that openraft calls.
@@ -67,7 +67,7 @@ pub(super) struct Network {
     /// This node's cluster id. It is zero until the node has joined, and Raft sends nothing before that.
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
-    /// Provides the current voters.
+    /// Raft's metrics, which list the current voters.
     metrics: Metrics,
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
@@ -112,13 +112,13 @@ pub(super) struct Connection {
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
     target: NodeId,
-    /// The address in Raft's membership. It is used until the cluster state has an address for the target.
+    /// The peer's address from Raft's membership. It is used until the cluster state has an address for that peer.
     first_address: String,
     metrics: Metrics,
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
-    /// The last acknowledged heartbeat and its time, if nothing was sent since.
+    /// The last heartbeat that the peer acknowledged, and its time. `None` if another message was sent afterwards.
     last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
@@ -126,14 +126,14 @@ pub(super) struct Connection {
 /// An AppendEntries call in flight.
 struct Sending {
     vote: Vote,
-    /// The log id before the first entry of the call.
+    /// The id of the log entry that precedes the entries of this AppendEntries call.
     after: Option<LogId>,
     last: LogId,
-    /// The task that runs the call. Dropping the set aborts it.
+    /// The task that runs the AppendEntries call. Dropping the `JoinSet` aborts the task.
     answer: JoinSet<Result<Bytes, WireError>>,
 }
 
-/// The content of a heartbeat: the leader's vote, the last entry that the target has, and the last committed entry.
+/// The content of a heartbeat: the leader's vote, the follower's last entry, and the last committed entry.
 type Heartbeat = (Vote, Option<LogId>, Option<LogId>);
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -197,14 +197,15 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // A node that is down must not block the sends to the others.
+            // Release the concurrency permit, so that a learner that is down does not block the sends to other
+            // learners.
             drop(permit);
             call.await
         });
         Ok(answer)
     }
 
-    /// Whether the target is a voter. True while the membership is unknown.
+    /// Whether the peer of this connection is a Raft voter. True while Raft's membership is unknown.
     fn votes(&self) -> bool {
         let Some(metrics) = self.metrics.get() else { return true };
         metrics.borrow().membership_config.membership().voter_ids().any(|voter| voter == self.target.0)
@@ -253,8 +254,8 @@ impl RaftNetwork<TypeConfig> for Connection {
         let (expect, got) = (piece(0), piece(rpc.offset));
         let (address, body) = (self.address(), self.wrap(rpc)?);
         match self.wire.call(&address, Kind::Snapshot, body, option.hard_ttl()).await {
-            // A node that has restarted has lost the earlier chunks. openraft resends the snapshot from the beginning
-            // only if it gets exactly this error.
+            // A follower that restarts during a snapshot transfer loses the chunks that it has received. openraft
+            // resends the snapshot from the beginning only after a `SnapshotMismatch` error.
             Err(WireError::Refused(reason)) if got.offset > 0 => {
                 debug!(node = %self.target, reason, "a piece of a snapshot was refused: it is sent from the beginning");
                 let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
@@ -305,7 +306,7 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // If the first chunk is rejected, there is nothing to restart.
+        // A rejection of a snapshot's first chunk is an ordinary failure, because there is no transfer to restart.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

@@ -1,4 +1,4 @@
-//! The options with which the epoch log starts, and the errors of a start.
+//! The startup options and startup errors of the epoch log.
 
 use super::wire::Wire;
 use mks_logic::cluster::Addresses;
@@ -7,11 +7,9 @@ use mks_logic::port::{ResolverHash, Store, StoreError};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The options for starting the epoch log.
 pub struct Options {
-    /// The id of this node.
     pub node: NodeId,
-    /// The node's store. The log is stored in [`mks_logic::port::Table::Log`], and the identity in `Meta`.
+    /// The node's local store, which holds the Raft log and the identity of the data directory.
     pub store: Arc<dyn Store>,
     /// The transport for calls to other nodes.
     pub wire: Arc<dyn Wire>,
@@ -21,25 +19,25 @@ pub struct Options {
     pub zone: String,
     /// The relative share of the partitions that this node should own.
     pub weight: u32,
-    /// Create a cluster if the data directory belongs to none. Has no effect otherwise.
+    /// Whether to create a new cluster. Ignored if the data directory already belongs to a cluster.
     pub bootstrap: bool,
-    /// Seed addresses: peer addresses of any nodes of the cluster, possibly including this node. A bootstrap node first
-    /// checks that none of them has a cluster.
+    /// The addresses of seed nodes, which may include this node. Before this node creates a cluster, it checks that no
+    /// seed already belongs to one.
     pub join: Vec<String>,
     /// A cluster that this node creates has 2^`partition_bits` partitions.
     pub partition_bits: u8,
-    /// The number of members that a cluster created by this node waits for before it forms its ring.
+    /// If this node creates the cluster: the number of members that must join before partitions are assigned.
     pub expect: u32,
-    /// The name and hash of the resolver for the first keyspace of a cluster that this node creates.
+    /// If this node creates the cluster: the name and hash of the conflict resolver of the first keyspace.
     pub resolver: (String, ResolverHash),
-    /// The time after which the leader advances the epoch, if no change has done so.
+    /// The leader increments the epoch after this long without a configuration change.
     pub epoch_period: Duration,
-    /// While this node is the leader, it accepts nodes that join a formed cluster without an operator's approval.
+    /// Whether this node, as the leader, accepts new nodes into a running cluster without an operator's approval.
     pub auto_accept: bool,
     /// If this node forms the cluster, it turns on access control before the cluster serves requests.
     pub users: bool,
     pub timing: Timing,
-    /// The highest level that this release supports: [`mks_logic::cluster::LEVEL`], or less in tests of older releases.
+    /// The highest feature level that this node supports: [`mks_logic::cluster::LEVEL`], except in upgrade tests.
     pub level: u32,
 }
 
@@ -58,8 +56,8 @@ pub struct Timing {
     pub election_ms: u64,
     /// The width of the range from which the election timeout is drawn.
     pub election_window_ms: u64,
-    /// Added to the election timeout once for each rank of the node, so that two nodes seldom start an election
-    /// together.
+    /// The difference between the election timeouts of consecutive members, so that two nodes seldom start an election
+    /// at the same time.
     pub stagger_ms: u64,
 }
 
@@ -78,7 +76,7 @@ pub enum StartError {
         .directory_of.0, .node.0
     )]
     OtherNode {
-        /// The node that the directory belongs to.
+        /// The node that the data directory belongs to.
         directory_of: NodeId,
         /// The configured id of this node.
         node: NodeId,
@@ -89,7 +87,7 @@ pub enum StartError {
          with --join and the peer address of any node"
     )]
     NoCluster,
-    /// A seed node belongs to another cluster than the data directory.
+    /// A seed node and this node's data directory belong to different clusters.
     #[error(
         "this data directory belongs to cluster {ours:032x}, but {address} in --join belongs to {theirs:032x}. \
          Correct the addresses; to move the node to that cluster, give it an empty data directory"
@@ -114,8 +112,8 @@ pub enum StartError {
         /// The cluster id of the seed node.
         cluster: u128,
     },
-    /// A seed node refused the status request, so a cluster may exist. This node may have lost that cluster's key with
-    /// its disk.
+    /// A seed node refused to report its cluster, so a cluster may already exist. This node may have lost its disk, and
+    /// with it that cluster's key.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"
@@ -126,15 +124,15 @@ pub enum StartError {
         /// The error that the seed node returned.
         reason: String,
     },
-    /// A newer release wrote the directory.
+    /// A newer release wrote the data directory, at a feature level that this release does not support.
     #[error(
         "this data directory belongs to a cluster at feature level {level}, but this release supports levels up to \
          {supported}. Nothing was changed. Start the release that ran here before, or a newer one"
     )]
     OldRelease {
-        /// The level of the cluster.
+        /// The feature level of the cluster.
         level: u32,
-        /// The highest level that this release supports.
+        /// The highest feature level that this release supports.
         supported: u32,
     },
     #[error(transparent)]

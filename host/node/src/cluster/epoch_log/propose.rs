@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long a proposal waits for a leader, and then for the commit.
 const LEADER_WAIT: Duration = Duration::from_secs(6);
 pub(super) const CONFIRM_WAIT: Duration = Duration::from_secs(6);
-/// A leader rejects proposals if no majority has acknowledged it for this long.
+/// A leader rejects proposals if no majority of the voters has responded to it for this long.
 const QUORUM_SILENCE_MAX_MS: u64 = 3_000;
 /// The pause between two attempts to reach a leader.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Why the leader did not commit an entry.
 pub(super) enum WriteError {
-    /// This node is not the leader, has no majority, or must delay the entry. The entry is not in the log.
+    /// The entry was not appended: this node is not the leader, has no majority, or must first demote a leaving voter.
     NotNow,
     /// The outcome is unknown: the entry may still be committed.
     Unconfirmed,

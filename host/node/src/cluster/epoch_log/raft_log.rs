@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 /// The size of one snapshot chunk on the wire.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
-/// The entries between two snapshots, and the entries kept before a snapshot for lagging followers.
+/// The number of log entries between two snapshots, and the number that compaction keeps for lagging followers.
 const SNAPSHOT_EVERY: u64 = 500;
 const ENTRIES_KEPT: u64 = 200;
 
@@ -123,8 +123,8 @@ impl RaftLog {
         answer.map(Bytes::from)
     }
 
-    /// The random id of this start of the node. The node has been granted its incarnation when
-    /// [`mks_logic::cluster::Member::boot_id`] equals this id.
+    /// The random id of this start of the node. The cluster has admitted this start once the cluster state lists the id
+    /// as [`mks_logic::cluster::Member::boot_id`].
     #[must_use]
     pub fn boot_id(&self) -> u128 {
         self.core.boot_id
@@ -136,7 +136,7 @@ impl RaftLog {
         self.core.identity()
     }
 
-    /// `Some` once this process must stop. It never goes back to `None`.
+    /// Subscribes to the reason why this process must stop. The value is `None` at first, and is never cleared.
     #[must_use]
     pub fn fenced(&self) -> watch::Receiver<Option<Fence>> {
         self.core.fenced.subscribe()

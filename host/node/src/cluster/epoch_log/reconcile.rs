@@ -18,28 +18,28 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// The longest time between two iterations of the loop.
+/// The longest time between two iterations of the leader's reconciliation loop.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a change of Raft's membership.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
 /// The first and the longest pause of the exponential backoff after a failed change of Raft's membership.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// After this long, a new leader knows which voters respond.
+/// A new leader waits this long before it changes the voters, so that all live voters can respond first.
 const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 /// A learner may become a voter if it lags by at most this many entries, so that it can join the next majority at once.
 const VOTER_LAG_MAX: u64 = 64;
-/// The leader forms the ring when all intended voters vote, or after this long if one of them does not catch up.
+/// How long the leader of a new cluster waits for learners to become voters before it assigns partitions anyway.
 const VOTERS_WAIT: Duration = Duration::from_secs(15);
-/// The leader forms the ring after the feature level has risen, or after this long if members run an older release.
+/// How long the leader of a new cluster waits for the feature level to rise before it assigns partitions anyway.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 /// Membership change requests that are at most this far apart are combined into one change, as each change moves data.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
-/// The shortest and longest time that a node that left remains a learner, so that it receives its own removal.
+/// The shortest and longest time that a removed node stays a Raft learner, so that it can replicate its own removal.
 const REMOVAL_WAIT_MIN: Duration = Duration::from_secs(2);
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Runs until it is aborted. It makes changes only while this node is the leader.
+/// Runs the reconciliation loop until its task is aborted. The loop makes changes only while this node is the leader.
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let begin = Instant::now();
@@ -70,12 +70,12 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// The conditions that the loop waits on, each with the time when this node first observed it.
+/// The conditions that the leader's loop waits on, each with the time when this node first observed the condition.
 struct Observed {
     epoch: (Epoch, Instant),
-    /// The latest requested change ([`State::requested_changes`]).
+    /// The number of membership changes requested so far, and the time when that number last changed.
     asked: (u64, Instant),
-    /// When the number of members that the ring waits for was reached.
+    /// When the expected number of members had joined a new cluster.
     complete: Option<Instant>,
     /// Nodes that have left the cluster but are still Raft learners.
     departed: BTreeMap<u64, Instant>,
@@ -102,7 +102,7 @@ impl Observed {
     }
 }
 
-/// The entry that is due, if any.
+/// The next entry that the leader should propose to the epoch log, if any.
 async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<Entry> {
     let options = &core.options;
     if state.cluster == 0 {
@@ -111,7 +111,7 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<
         return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
     }
     if state.ring.is_none() {
-        // Once the cluster serves requests, the log must survive the loss of one node.
+        // Wait for all voters first: once the cluster serves requests, the Raft log must survive the loss of one node.
         let complete = seen.complete?;
         if !has_all_voters(core.metrics().membership_config.membership(), state) && complete.elapsed() < VOTERS_WAIT {
             return None;
@@ -168,8 +168,8 @@ async fn reconcile_members(core: &Core, state: &State, seen: &mut Observed) {
     seen.backoffs.record(what, changed, Instant::now());
 }
 
-/// The next change of Raft's membership, with a description for the log. `None` if there is none, or no majority to
-/// commit it.
+/// The next change of Raft's membership, with a human-readable description. `None` if no change is needed, or no
+/// majority is available to commit one.
 fn next_change(
     core: &Core,
     metrics: &RaftMetrics<u64, BasicNode>,
@@ -181,7 +181,7 @@ fn next_change(
     }
     let membership = metrics.membership_config.membership();
     let left_out = |(node, _): &(&NodeId, &Member)| membership.get_node(&node.0).is_none();
-    // A node that is being admitted is about to be added as a learner by the admission itself.
+    // Don't add learners while a join is in progress, because the join adds its node as a learner itself.
     let none_joins = core.admissions.try_lock().is_ok();
     if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
@@ -251,7 +251,7 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Obs
     left.into_iter().filter(is_due).collect()
 }
 
-/// Whether Raft's voters are the intended ones, assuming that all members are caught up and reachable.
+/// Whether Raft already has all the voters that it would get if every member were caught up and reachable.
 fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();

@@ -41,7 +41,7 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
                 SeedStatus::Cluster(0) => silent.retain(|other| *other != address),
                 SeedStatus::Cluster(cluster) => return Err(StartError::ClusterExists { address, cluster }),
                 SeedStatus::Refused(reason) => return Err(StartError::SeedRefused { address, reason }),
-                // This node does not serve calls yet, and `join` may list it under another name.
+                // A silent seed may be this node itself under another name, because this node does not serve calls yet.
                 SeedStatus::NoResponse(_) if options.wire.is_own(&address).await => {
                     silent.retain(|other| *other != address)
                 }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 /// The most proposals and joins that a node serves concurrently. It rejects further ones as busy.
 pub(super) const SERVED_MAX: usize = 64;
-/// The size limit of a control message. The largest valid ones are a snapshot chunk, and an entry with a ring of 16,384
-/// x 5 owners.
+/// The size limit of an epoch log message between nodes. The largest valid messages are a snapshot chunk, and an entry
+/// that assigns 16,384 partitions to 5 owners each.
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a received snapshot. The largest state (rings, members and keyspaces at their limits) is 2 MiB.
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;

@@ -26,7 +26,7 @@ pub(super) struct Core {
     pub(super) raft: Raft<TypeConfig>,
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) identity: Mutex<Identity>,
-    /// The cluster id of [`Self::identity`], as a channel that tasks can wait on. Zero until the node has joined.
+    /// This node's cluster id, as a channel that tasks can wait on. Zero until the node has joined.
     pub(super) cluster: watch::Sender<u128>,
     /// The random id of this start of the node on its data directory.
     pub(super) boot_id: u128,
@@ -92,7 +92,7 @@ impl Core {
         known.or_else(first).map(|address| (NodeId(leader), address))
     }
 
-    /// Sends a control message to another node and decodes its response.
+    /// Sends an epoch log message to another node and decodes the response.
     pub(super) async fn call<A: DeserializeOwned>(
         &self,
         address: &str,

@@ -46,7 +46,7 @@ pub(super) async fn blocking<T: Send + 'static>(
         .unwrap_or_else(|error| Err(StoreError::Fatal(format!("a store operation did not finish: {error}"))))
 }
 
-/// Returns a function that converts a store error to openraft's error for `subject` and `verb`.
+/// Returns a function that converts a store error to an openraft error. `subject` and `verb` name the failed access.
 fn failure(subject: ErrorSubject<u64>, verb: ErrorVerb) -> impl FnOnce(StoreError) -> Failure {
     move |error| StorageIOError::new(subject, verb, AnyError::new(&error)).into()
 }

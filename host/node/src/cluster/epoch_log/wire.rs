@@ -53,7 +53,7 @@ pub enum WireError {
         /// The transport's error message.
         reason: String,
     },
-    /// The other node returned a [`ServeError`], with this message.
+    /// The other node rejected the call, with this error message.
     #[error("{0}")]
     Refused(String),
 }
@@ -119,9 +119,9 @@ pub enum ServeError {
     /// The sender belongs to another cluster, or this node to none yet.
     #[error("this node belongs to {ours}, but the message is for {theirs}")]
     OtherCluster {
-        /// This node's cluster, human-readable.
+        /// The human-readable id of this node's cluster.
         ours: String,
-        /// The sender's cluster, human-readable.
+        /// The human-readable id of the sender's cluster.
         theirs: String,
     },
     /// The message is for another node, which had this node's address before.
@@ -154,10 +154,10 @@ pub(super) struct Envelope<T> {
     pub(super) message: T,
 }
 
-/// The body of [`Kind::Propose`]. The recipient never forwards it again; the sender retries instead.
+/// A log entry that a node forwards to the leader. The recipient never forwards it further; the sender retries instead.
 pub(super) type Propose = Envelope<Entry>;
 
-/// The answer to [`Kind::Propose`].
+/// The response to a log entry that was forwarded to the leader.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Proposed {
     /// The entry was committed at `index`, and applying it returned `result`.
@@ -168,10 +168,10 @@ pub(super) enum Proposed {
     Unconfirmed,
 }
 
-/// The body of [`Kind::Join`].
+/// A node's request to be admitted to the cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Join {
-    /// Zero if the data directory belongs to no cluster yet.
+    /// The joining node's cluster id, or zero if its data directory belongs to no cluster yet.
     pub(super) cluster: u128,
     pub(super) node: NodeId,
     pub(super) directory: u128,
@@ -184,14 +184,14 @@ pub(super) struct Join {
     pub(super) boot_ids: BootIds,
 }
 
-/// The answer to [`Kind::Join`].
+/// The response to a join request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Joined {
     /// The node is admitted.
     Admitted { cluster: u128, incarnation: Incarnation },
     /// The node is rejected permanently.
     Refused(Refused),
-    /// The node should retry, for this reason.
+    /// The node should retry its join request later. The string is the reason.
     Later(String),
 }
 
@@ -207,11 +207,11 @@ pub(super) enum Refused {
     Entry(#[from] Refusal),
 }
 
-/// The answer to [`Kind::Status`].
+/// The response to a status request: the responding node's id and cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Status {
     pub(super) node: NodeId,
-    /// Zero if the node has not joined a cluster yet.
+    /// The responding node's cluster id, or zero if it has not joined a cluster yet.
     pub(super) cluster: u128,
 }
 
@@ -227,7 +227,7 @@ pub(super) async fn request_status(
         .map_err(|error| WireError::Broken { address: address.to_owned(), reason: error.to_string() })
 }
 
-/// Appended to a [`Status`]. The first release does not send it.
+/// An extension of the [`Status`] response that describes the responding process. The first release does not send it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) release: Release,
@@ -235,7 +235,7 @@ pub(super) struct Process {
     pub(super) others: Vec<String>,
 }
 
-/// Appended to a [`Join`]. The first release does not send it, which decodes as level 0.
+/// An extension of a [`Join`] request that describes the sender's release. If absent, it decodes as feature level 0.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
     /// The random id of this start of the process.

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The pause after a failed lookup.
+/// The pause after a failed DNS lookup.
 const RETRY: Duration = Duration::from_secs(5);
 /// The capacity of the queue of lookup results. The lookup tasks wait while it is full.
 const ANSWERS_MAX: usize = 64;
@@ -19,10 +19,10 @@ const ANSWERS_MAX: usize = 64;
 pub(crate) struct AddressBook {
     /// Whether the gossip socket is an IPv6 socket.
     is_ipv6: bool,
-    /// The time between two lookups of one name.
+    /// The time between two DNS lookups of one name.
     period: Duration,
     known: BTreeMap<NodeId, SocketAddr>,
-    /// One lookup task for each member. Removing the entry aborts the task.
+    /// One DNS lookup task for each member. Removing a member from the map aborts its task.
     lookups: BTreeMap<NodeId, JoinSet<()>>,
     answers: mpsc::Receiver<(NodeId, SocketAddr)>,
     answer: mpsc::Sender<(NodeId, SocketAddr)>,
@@ -61,7 +61,7 @@ impl AddressBook {
         self.lookups.insert(node, lookup);
     }
 
-    /// Waits for the next lookup result and stores it. Cancel safe.
+    /// Waits for the next DNS result and stores the address. Cancel safe.
     pub(crate) async fn update(&mut self) {
         if let Some((node, address)) = self.answers.recv().await
             && self.lookups.contains_key(&node)
@@ -77,7 +77,7 @@ impl AddressBook {
     }
 }
 
-/// Picks the first address of the socket's own family, or else the first address.
+/// Picks the first address of the gossip socket's IP version, or else the first address of any version.
 fn choose(all: &[SocketAddr], is_ipv6: bool) -> Option<SocketAddr> {
     all.iter().find(|address| address.is_ipv6() == is_ipv6).or(all.first()).copied()
 }
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    /// Far longer than any of these tests takes. It only turns a hang into a failure.
+    /// The test timeout. It is far longer than any test takes, and only turns a hang into a failure.
     const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn at(port: u16) -> Option<SocketAddr> {
@@ -121,7 +121,7 @@ mod tests {
         timeout(TIMEOUT, moved).await.expect("the new address replaces the old one");
 
         book.retain(|node| node != NodeId(2));
-        // Results that the task queued before it was aborted are ignored.
+        // DNS results that a lookup task queued before it was aborted are ignored.
         while timeout(Duration::from_millis(50), book.update()).await.is_ok() {}
         assert_eq!(book.get(NodeId(2)), None);
     }

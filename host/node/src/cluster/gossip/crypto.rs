@@ -24,10 +24,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The size limit of an encrypted datagram. It fits into one Ethernet frame, with a margin for tunnel headers.
 pub const ENCRYPTED_BYTES_MAX: usize = 1_400;
 
-/// A sequence number this far or further behind the highest one is treated as a replay.
+/// A datagram counts as a replay if its sequence number is at least this far below its sender's highest number.
 pub const REPLAY_WINDOW: u64 = 1_024;
 
-/// The most senders that have a replay window. Only authenticated senders get one.
+/// The most senders whose sequence numbers are tracked to detect replays. Only authenticated senders are tracked.
 pub const SENDERS_MAX: usize = 4_096;
 
 const VERSION: u8 = 1;
@@ -48,9 +48,9 @@ const KEY_CONTEXT: &str = "my-key-store 2026-11 gossip datagrams, format 1";
 /// Why a datagram was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum DropReason {
-    /// Shorter than header and tag.
+    /// The datagram is too short to hold a header and an authentication tag.
     TooShort,
-    /// Longer than [`ENCRYPTED_BYTES_MAX`].
+    /// The datagram is longer than [`ENCRYPTED_BYTES_MAX`].
     TooLong,
     /// The format version is unknown.
     Version,
@@ -58,9 +58,9 @@ pub enum DropReason {
     OtherCluster,
     /// The header names this node as the sender: another node uses this node's id, or the datagram was reflected.
     OwnId,
-    /// The sender has no incarnation yet.
+    /// The sender has no incarnation number, because the cluster has not admitted it yet.
     NoIncarnation,
-    /// Sent by an earlier process of the sender, or by a second process with the same incarnation.
+    /// The datagram is from before the sender's last restart, or from a second process with the same incarnation.
     Stale,
     /// The sequence number was already accepted, or is older than the replay window.
     Replayed,
@@ -75,7 +75,7 @@ pub enum DropReason {
 }
 
 impl DropReason {
-    /// All reasons, for metrics.
+    /// All reasons for dropping a datagram, for metrics.
     pub const ALL: [Self; 12] = [
         Self::TooShort,
         Self::TooLong,
@@ -124,7 +124,7 @@ fn cluster_prefix(cluster: u128) -> [u8; 8] {
     ((cluster >> 64) as u64).to_be_bytes()
 }
 
-/// Encrypts outgoing datagrams. It owns the sequence numbers, so a process must have only one for each key.
+/// Encrypts outgoing datagrams and assigns their sequence numbers. A process must have only one encryptor per key.
 pub struct Encryptor {
     cipher: XChaCha20Poly1305,
     me: NodeId,
@@ -165,7 +165,7 @@ impl Encryptor {
         if end + TAG > ENCRYPTED_BYTES_MAX {
             return Err(DropReason::TooLong);
         }
-        // `Relaxed` is enough: the numbers only have to be unique, which `fetch_add` guarantees.
+        // `Relaxed` is enough: sequence numbers only have to be unique, which `fetch_add` guarantees.
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         out[0] = VERSION;
         out[CLUSTER].copy_from_slice(&self.cluster);
@@ -231,14 +231,14 @@ impl Decryptor {
         let (header, ciphertext) = datagram.split_at_mut(HEADER);
         let claim = self.precheck(header)?;
         let (payload, tag) = ciphertext.split_at_mut(ciphertext.len() - TAG);
-        // This can't fail: the tag was split off at exactly `TAG` bytes.
+        // The conversion can't fail, because the authentication tag was split off at exactly `TAG` bytes.
         let tag = Tag::try_from(&*tag).map_err(|_| DropReason::TooShort)?;
         // A failed decryption leaves the payload unchanged, so the next key can be tried.
         self.ciphers
             .iter()
             .find_map(|cipher| cipher.decrypt_inout_detached(&nonce(header), header, (&mut *payload).into(), &tag).ok())
             .ok_or(DropReason::Forged)?;
-        // The header is authenticated only here, so the replay window must not be updated earlier.
+        // Update the replay window only after decryption has authenticated the header.
         let window = self.senders.entry(claim.from).or_insert_with(|| ReplayWindow::new(&claim));
         if window.incarnation < claim.incarnation {
             *window = ReplayWindow::new(&claim);
@@ -464,7 +464,8 @@ mod tests {
             }
         }
         assert!(datagrams.iter().all(|datagram| decrypt(&mut decryptor, datagram) == Err(DropReason::Replayed)));
-        // A datagram that is a whole window behind counts as a replay. The next one is still accepted.
+        // A datagram that lags by the full size of the replay window is rejected. One that lags by one less is
+        // accepted.
         let late: Vec<_> = (0..window + 1).map(|_| encrypt(&encryptor, 5, b"late")).collect();
         assert!(decrypt(&mut decryptor, &late[window]).is_ok());
         assert_eq!(decrypt(&mut decryptor, &late[0]), Err(DropReason::Replayed));
@@ -525,6 +526,6 @@ mod tests {
         assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
     }
 
-    /// Nodes of different builds must be compatible, so a change of this hash needs a new [`VERSION`].
+    /// A hash that pins the datagram format. Different builds must interoperate, so a change needs a new [`VERSION`].
     const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
 }

@@ -1,7 +1,7 @@
-//! Samples of the latest conflicts of each keyspace, for the dashboard.
+//! Samples the latest write conflicts of each keyspace, for the dashboard.
 //!
-//! The logic reports conflicts only for keyspaces with a shadow. So when a sample is due, the keyspace's resolver is
-//! set as its own shadow for one commit or read. Between two samples, conflicts have no extra cost.
+//! Conflicts are reported only for keyspaces with a shadow, which is a second resolver on trial. So to take a sample, a
+//! keyspace's resolver acts as its own shadow for one commit or read. Between samples, conflicts have no extra cost.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Time between two samples of a keyspace.
+/// The minimum time between two conflict samples of a keyspace.
 const PERIOD: Duration = Duration::from_millis(250);
 const SAMPLES_PER_KEYSPACE: usize = 8;
 
@@ -28,7 +28,7 @@ struct Latest {
 }
 
 impl Conflicts {
-    /// The samples of all keyspaces with their resolvers, the newest first.
+    /// The sampled conflicts of all keyspaces, newest first, each with the resolver that decided it.
     #[must_use]
     pub fn latest(&self) -> Vec<(ResolverHash, Sample)> {
         let mut all: Vec<_> = self.lock().values().flat_map(|latest| latest.samples.iter().cloned()).collect();
@@ -36,7 +36,8 @@ impl Conflicts {
         all
     }
 
-    /// Sets the resolver of each given keyspace as its own shadow, if a sample is due and no other shadow runs.
+    /// Turns on conflict reporting for each keyspace that is due for a sample, by making its resolver its own shadow (a
+    /// resolver on trial). A keyspace that already runs a shadow reports conflicts anyway.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,
@@ -51,7 +52,7 @@ impl Conflicts {
         }
     }
 
-    /// Keeps the last conflict of a trial, if a sample is due.
+    /// Keeps the last conflict of a commit or read as a sample, if its keyspace is due for one.
     pub(super) fn record(&self, trial: &Trial) {
         let (mut all, now) = (self.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
@@ -64,7 +65,7 @@ impl Conflicts {
         latest.samples.truncate(SAMPLES_PER_KEYSPACE);
     }
 
-    /// Removes the samples of dropped keyspaces.
+    /// Removes the conflict samples of dropped keyspaces.
     pub(super) fn retain(&self, exists: impl Fn(&KeyspaceId) -> bool) {
         self.lock().retain(|keyspace, _| exists(keyspace));
     }

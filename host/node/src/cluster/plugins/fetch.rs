@@ -39,7 +39,7 @@ pub(super) async fn fetch(
         match resume(source, address, hash, total, &mut bytes, &mut progress).await {
             Ok(()) if blake3::hash(&bytes) == blake3::Hash::from(hash.0) => return Ok(bytes),
             Ok(()) => {
-                // The corrupt chunk may be from any member, so start over.
+                // The download has the wrong hash. Any member may have sent the corrupt chunk, so start over.
                 bytes.clear();
                 reason = format!("{address}: it sent something else");
             }
@@ -59,7 +59,7 @@ pub(super) async fn fetch_unsized(
 ) -> Result<Vec<u8>, String> {
     let mut reason = "no other member has it".to_owned();
     for address in addresses {
-        // A chunk beyond the end is empty, but its response still has the total size.
+        // Request a chunk beyond the end of the file: the response has no data, but reports the total size.
         let fetched = match source.piece(address, hash, u64::MAX).await {
             Ok((total, _)) if total <= bytes_max => {
                 fetch(source, std::slice::from_ref(address), hash, total, |_| ()).await
@@ -103,7 +103,7 @@ mod tests {
 
     const WHOLE: &[u8] = b"the bytes of a component";
 
-    /// Members that send four bytes at a time. The address selects how a member misbehaves.
+    /// Fake members that serve a plugin four bytes at a time. A member's address selects how it misbehaves.
     #[derive(Default)]
     struct Members {
         asked: Mutex<Vec<(String, u64)>>,

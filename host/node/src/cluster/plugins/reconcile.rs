@@ -22,17 +22,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The longest time between two rounds. Each round checks whether a plugin has failed too often.
+/// The longest time between two rounds of plugin reconciliation. Each round checks for plugins that fail too often.
 const PERIOD: Duration = Duration::from_millis(250);
 /// The first and the longest pause of the exponential backoff after a failed fetch or proposal.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// The time between two checks that the plugin files still exist.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The most members that one fetch tries, so that the other plugins don't wait too long.
+/// The most members that one plugin download tries, so that it does not delay other plugins for long.
 const SOURCES_MAX: usize = 8;
-/// Files that the log does not list are deleted this long after the start. The delay lets this node catch up with
-/// uploads that are already in the log.
+/// Plugin files that the epoch log does not list are deleted this long after the node starts. The delay lets this node
+/// first catch up with the log, which may list recent uploads.
 const ORPHAN_DELAY: Duration = Duration::from_secs(600);
 
 /// Runs the reconciliation task until the epoch log stops.
@@ -48,7 +48,7 @@ pub async fn reconcile_plugins(
     let mut states = log.watch();
     let now = Instant::now();
     let mut reconciler = Reconciler {
-        // The log may have removed one of these plugins since the startup loaded it.
+        // Start with the plugins loaded at startup, so that any that the epoch log has since removed get deleted.
         known: plugins.loaded(),
         plugins,
         me,
@@ -77,15 +77,15 @@ struct Reconciler {
     me: NodeId,
     log: Arc<dyn EpochLog>,
     source: Arc<dyn Source>,
-    /// The plugins that the log referred to in the last round.
+    /// The plugins that the cluster state referred to in the previous round of reconciliation.
     known: BTreeSet<ResolverHash>,
-    /// The plugins that were in quarantine in the last round.
+    /// The plugins that were in quarantine in the previous round of reconciliation.
     quarantined: BTreeSet<ResolverHash>,
     /// The duration of a plugin's first automatic quarantine.
     pause: Duration,
-    /// Plugins in a temporary quarantine: the epoch in which it began, and when this node proposes to end it.
+    /// For each temporarily quarantined plugin: the epoch in which the quarantine began, and when to propose its end.
     paused: BTreeMap<ResolverHash, (Epoch, Instant)>,
-    /// For each plugin with a failed step: the time of the next retry, and the current backoff.
+    /// For each plugin whose download or proposal failed: the time of the next retry, and the current backoff.
     retries: BTreeMap<ResolverHash, (Instant, Duration)>,
     files_checked: Instant,
     orphans_at: Option<Instant>,
@@ -107,7 +107,7 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't fetch a quarantined plugin: it is not called, and a failed law check would only fail again.
+            // Don't download a quarantined plugin: it is never called, and a failed convergence check would fail again.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -122,7 +122,7 @@ impl Reconciler {
             }
             self.retries.remove(hash);
         }
-        // Built-in plugins come last, because the members that are tried for them may not respond.
+        // Fetch built-in plugins last, because their download may have to wait for unresponsive members.
         self.get_built_in(state).await;
     }
 
@@ -142,8 +142,8 @@ impl Reconciler {
         }
     }
 
-    /// Loads or fetches the built-in plugins that keyspaces use. Without its resolver, a keyspace keeps all versions on
-    /// this node.
+    /// Loads or downloads the built-in plugins that keyspaces use. Until a keyspace's resolver is loaded, this node
+    /// keeps all conflicting versions.
     async fn get_built_in(&mut self, state: &State) {
         for (hash, keyspace) in built_in(state) {
             if self.plugins.is_ready(hash) || !self.is_due(hash) {
@@ -154,7 +154,7 @@ impl Reconciler {
                 self.retries.remove(&hash);
                 continue;
             };
-            // Log only the first failure, as the fetch is retried indefinitely.
+            // Log only the first failed download, because downloads are retried indefinitely.
             if !self.retries.contains_key(&hash) {
                 let what = if self.plugins.runs(hash) {
                     "the resolver of a keyspace runs, but can't be saved to disk for other members"
@@ -190,8 +190,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Loads a built-in plugin from this binary, from disk, or from `fetched`. It needs no law check, as it was checked
-    /// with its binary.
+    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. Unlike an upload,
+    /// it needs no convergence check, because it was tested with the build that ships it.
     async fn load_built_in(
         &self,
         hash: ResolverHash,
@@ -209,8 +209,8 @@ impl Reconciler {
         loaded.unwrap_or(Err(PluginError::Panicked)).map_err(|error| error.to_string())
     }
 
-    /// Proposes a quarantine for each plugin that failed too often on this node, and resumes the plugins that were
-    /// released.
+    /// Proposes a quarantine for each plugin that failed too often on this node, and resumes plugins whose quarantine
+    /// has ended.
     async fn quarantine(&mut self, state: &State) {
         for (hash, reason) in self.plugins.suspended() {
             let Some(plugin) = state.plugins.get(&hash) else { continue };
@@ -304,7 +304,7 @@ impl Reconciler {
     }
 
     async fn install_fetched(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
-        // Each member checks the plugin with different histories.
+        // Each member has its own seed, so that it tests the plugin with different random write histories.
         let (plugins, plugin, seed) = (Arc::clone(&self.plugins), plugin.clone(), self.me.0 << 32);
         let taken = tokio::task::spawn_blocking(move || plugins.install_fetched(&plugin, &bytes, seed));
         taken.await.map_err(|_| PluginError::Panicked)?
@@ -337,7 +337,7 @@ fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<Strin
     addresses.filter(|address| !address.is_empty()).take(SOURCES_MAX).collect()
 }
 
-/// Makes a reason valid for the epoch log: replaces control characters, and truncates it to the size limit.
+/// Makes a quarantine reason valid for the epoch log: replaces control characters, and truncates the text to the limit.
 fn sanitize(reason: &str) -> String {
     let mut clean: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
     let end = (0..=REASON_BYTES_MAX.min(clean.len())).rev().find(|at| clean.is_char_boundary(*at));

@@ -13,17 +13,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// The random histories that a plugin is checked with: by the node that receives the upload, and by each other member
-/// with its own seed.
+/// The number of random write histories that test a plugin for convergence: on the node that receives the upload, and
+/// on each member that downloads the plugin.
 const CASES_AT_UPLOAD: u32 = 1_000;
 const CASES_AT_FETCH: u32 = 200;
-/// The time limit of a check, because a client is waiting. A slow plugin is checked with fewer histories.
+/// The time limit for testing an uploaded plugin, as a client is waiting. A slow plugin gets fewer test cases.
 const CHECK_TIME: Duration = Duration::from_secs(15);
-/// The number of histories that are checked with the same plugin instances.
+/// The number of random test cases that run on the same plugin instances.
 const CASES_AT_ONCE: u32 = 10;
-/// Concurrent uploads on one node, from the first byte until the epoch log accepts or rejects the plugin. Each upload
-/// holds a whole component in memory. Also, a failed upload must not delete the file of a concurrent upload of the same
-/// plugin.
+/// The most concurrent plugin uploads on one node. Each upload holds a whole plugin in memory, and a failed upload
+/// could delete the file of a concurrent upload of the same plugin.
 const UPLOADS_MAX: usize = 1;
 
 /// Why a plugin was rejected. Nothing of the plugin is kept.
@@ -32,7 +31,7 @@ pub enum PluginError {
     /// The sandbox can't load the component.
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
-    /// The component is a storage adapter or a storage engine.
+    /// The upload is a storage adapter or a storage engine, which can't be installed on a running cluster.
     #[error(
         "{name} is a {kind}, but only resolvers and data types can be installed on a running cluster. Set the path of \
          the component in `storage.adapter` of each node instead"
@@ -42,12 +41,12 @@ pub enum PluginError {
         name: String,
         kind: &'static str,
     },
-    /// The plugin violates a law that replicas need to converge.
+    /// The plugin violates an algebraic law, such as commutativity, that replicas need to converge.
     #[error("{name} breaks a law, so replicas would not agree: {broken}")]
     Lawless {
         /// The name that the plugin declares.
         name: String,
-        /// The violated law and the counterexample.
+        /// The algebraic law that the plugin violates, with a counterexample.
         broken: Box<Broken>,
     },
     /// The sandbox had no capacity to check the plugin.
@@ -103,8 +102,8 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// The plugins that keyspaces use but that were not uploaded, each with one such keyspace. They are built into the
-/// binary of the node that configured the keyspace. Another build may have a different plugin of the same name.
+/// The built-in plugins that keyspaces use, each with one keyspace that uses it. Such a plugin comes from the binary of
+/// the node that configured the keyspace. Another build may have a different plugin of the same name.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -121,9 +120,9 @@ pub struct Plugins {
     sandbox: Arc<Sandbox>,
     components: Arc<Components>,
     local: Mutex<BTreeMap<ResolverHash, LocalStatus>>,
-    /// Plugins that see rounded timestamps: [`rounds_numbers`].
+    /// Plugins built with an old JavaScript engine that rounds 64-bit timestamps ([`rounds_numbers`]).
     rounding: Mutex<BTreeSet<ResolverHash>>,
-    /// Uploads in progress. They must not be deleted, although the epoch log does not list them yet.
+    /// Plugins that are being uploaded. They must not be deleted, although the epoch log does not list them yet.
     uploading: Mutex<BTreeSet<ResolverHash>>,
     uploads: Arc<Semaphore>,
     /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
@@ -171,7 +170,7 @@ impl Plugins {
         &self.components
     }
 
-    /// The runner of the plugins on trial.
+    /// Runs shadow plugins, which are on trial beside the active plugins of keyspaces.
     #[must_use]
     pub const fn shadows(&self) -> &Arc<Shadows> {
         &self.shadows
@@ -192,7 +191,7 @@ impl Plugins {
             .unwrap_or_else(|| LocalStatus::Missing("it was just installed on the cluster".into()))
     }
 
-    /// Whether a plugin sees rounded timestamps, and must be built again.
+    /// Whether a plugin must be rebuilt, because its old JavaScript engine rounds 64-bit timestamps.
     #[must_use]
     pub fn rounds_numbers(&self, hash: ResolverHash) -> bool {
         self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
@@ -291,9 +290,8 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Loads the data type of a new keyspace, if it is built into this binary. Every member also does that in the
-    /// background. Waiting for it here keeps the first operations from waiting for the compilation on the writer
-    /// thread.
+    /// Loads the data type of a new keyspace, if it is built into this binary. Members also load it in the background,
+    /// but without this call the first operations would block the writer thread while it compiles.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
         if keyspace.role != Role::DataType {
             return;
@@ -353,7 +351,7 @@ impl Plugins {
                 plugins.examine("the upload", &bytes, options).inspect_err(|_| plugins.evict_rejected(&bytes))?;
             let hash = info.hash;
             let known = plugins.locals().contains_key(&hash);
-            // From here on, the plugin is protected from deletion.
+            // Registering the upload keeps the reconciliation task from deleting the plugin.
             plugins.uploads_under_way().insert(hash);
             let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
             plugins.components.write(&bytes)?;
@@ -404,7 +402,7 @@ impl Plugins {
         };
         let cases = match checked {
             Ok(cases) => cases,
-            // A call that failed for lack of sandbox capacity looks like a broken law, but is not the plugin's fault.
+            // If the sandbox ran out of capacity during the check, the failure is not the plugin's fault.
             Err(_) if self.sandbox.shortages() > shortages => return Err(PluginError::NoSpace { name }),
             Err(broken) => return Err(PluginError::Lawless { name, broken }),
         };
@@ -460,9 +458,9 @@ fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
 }
 
-/// Checks the laws with `all.cases` histories, or as many as fit into the time limit. Returns how many were checked.
+/// Tests a plugin for convergence with up to `all.cases` random cases, within a time limit. Returns how many ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The deadline also limits the shrinking of a counterexample: a long one is better than a wait of many minutes.
+    // The deadline also limits the shrinking of a counterexample: a long example is better than a wait of many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);

@@ -1,5 +1,5 @@
-//! Runs shadow plugins (candidates) beside the active plugins of keyspaces. A separate thread calls them from a bounded
-//! queue, so requests never wait for a candidate.
+//! Runs shadow plugins: candidates on trial, which get the same input as a keyspace's active plugin but affect no data.
+//! A separate thread calls them from a bounded queue, so requests never wait for a candidate.
 //!
 //! The thread exists only while a keyspace has a shadow. It uses at most half a core, and calls a failing candidate
 //! only once a second. So an endless loop in a candidate can't take CPU time from clients.
@@ -19,11 +19,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The capacity of the queue. Each trial covers one commit or one read.
+/// The most commits and reads that can be queued for replay on candidate plugins.
 const TRIALS_MAX: usize = 16;
-/// The size limit of all queued trials. A single read can have megabytes of siblings.
+/// The size limit of all input queued for candidate plugins. A single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// After a candidate has failed, its trials are skipped for this long.
+/// After a candidate plugin has failed, it is not called for this long.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
 /// Calls plugins in a dry run, whose results affect no data.
@@ -31,19 +31,19 @@ pub trait DryRunner: Resolve + DataTypes {}
 
 impl<T: Resolve + DataTypes> DryRunner for T {}
 
-/// Runs plugins on trial beside the active ones, and records the differences.
+/// Runs candidate plugins on the same input as the active plugins, and records where the results differ.
 #[expect(missing_debug_implementations, reason = "the plugin runner has none")]
 pub struct Shadows {
     runner: Arc<dyn DryRunner>,
     settings: ArcSwap<Settings>,
-    /// `None` while no keyspace has a shadow.
+    /// The queue to the thread that runs candidate plugins. `None` while no keyspace has a candidate.
     queue: Mutex<Option<SyncSender<Trial>>>,
     shared: Arc<Shared>,
     /// The latest conflicts of all keyspaces.
     pub conflicts: Conflicts,
 }
 
-/// The state that is shared with the shadow thread.
+/// The state that is shared with the thread that runs candidate plugins.
 #[derive(Default)]
 struct Shared {
     results: Mutex<TrialLog>,
@@ -57,7 +57,7 @@ impl Shared {
 }
 
 impl Shadows {
-    /// `runner` calls the candidates. It must not count their failures towards a quarantine.
+    /// `runner` calls the candidate plugins. It must not count their failures towards a quarantine.
     #[must_use]
     pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
@@ -69,7 +69,7 @@ impl Shadows {
         }
     }
 
-    /// Updates the shadows from the cluster state, and starts or stops the thread as needed.
+    /// Reads the candidate plugins from the cluster state, and starts or stops the thread that runs them.
     pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
@@ -87,8 +87,8 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// The shadow settings for a commit or read that uses `resolvers`. They include the keyspaces whose conflict sample
-    /// is due.
+    /// The plugins on trial for a commit or read that uses `resolvers`. A keyspace that is due for a conflict sample is
+    /// listed too, with its own resolver as the candidate.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -96,7 +96,7 @@ impl Shadows {
         settings
     }
 
-    /// Queues trials. A trial that does not fit into the queue is counted as dropped.
+    /// Queues plugin calls for replay on candidate plugins. Calls that don't fit into the queue are counted as dropped.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
             self.conflicts.record(&trial);
@@ -109,7 +109,7 @@ impl Shadows {
         }
     }
 
-    /// Queues a trial with the input and result of a read's plugin call, if the keyspace has a shadow.
+    /// Queues a read's plugin call for replay on the keyspace's candidate plugin, if there is one.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
         let trial = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
@@ -125,13 +125,13 @@ impl Shadows {
         self.offer(trial.into_iter().collect());
     }
 
-    /// The trial results of a keyspace's candidate.
+    /// Reports how a keyspace's candidate plugin has compared with its active plugin.
     #[must_use]
     pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
         self.shared.results().of(keyspace).cloned()
     }
 
-    /// Queues a trial, or returns it if the queue is full or the thread is not running.
+    /// Queues calls for a candidate plugin. Returns them if the queue is full or its thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
@@ -155,7 +155,7 @@ impl Shadows {
     }
 }
 
-/// Runs queued trials until the sender is dropped.
+/// Replays the queued calls on candidate plugins until the queue is closed.
 fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
     let mut cooldowns: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
     while let Ok(trial) = queue.recv() {
@@ -192,7 +192,7 @@ mod tests {
     const ACTIVE: ResolverHash = ResolverHash([1; 32]);
     const CANDIDATE: ResolverHash = ResolverHash([2; 32]);
 
-    /// A candidate that blocks until `may_answer` is set, and then keeps the first version or fails.
+    /// A fake candidate resolver that blocks until `may_answer` is set, and then keeps the first version or fails.
     #[derive(Default)]
     struct Candidate {
         may_answer: AtomicBool,

@@ -7,11 +7,11 @@ use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
 use mks_logic::replica::seek::sample;
 use std::time::{Duration, Instant};
 
-/// The most values that the check reads.
+/// The most stored values that the compatibility check of a data type reads.
 const VALUES_MAX: usize = 200;
-/// The most store lookups that the check makes to find values.
+/// The most store lookups that the compatibility check of a data type makes to find values.
 const LOOKUPS_MAX: usize = 50_000;
-/// The time limit of the check. An operator is waiting for the result.
+/// The time limit for the compatibility check of a data type. An operator is waiting for the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A stored value that the data type can't read.
@@ -45,7 +45,7 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // The node is busy or can't run the plugin. That says nothing about the value.
+                // The node is busy or can't run the plugin, so this failure does not show that the value is unreadable.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

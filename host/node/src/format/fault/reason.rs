@@ -8,15 +8,15 @@ use tonic::Code;
 /// Whether a client may send a request again after an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retry {
-    /// The same request fails again until the client or an operator changes something.
+    /// A retry would fail too, until the client or an operator changes something.
     No,
-    /// Nothing was done. The same request may succeed after a moment, or immediately through another node.
+    /// The request had no effect. A retry may succeed after a moment, or immediately through another node.
     Yes,
-    /// Nothing was done. Another node may be able to serve the request.
+    /// The request had no effect. Another node may be able to serve it.
     Elsewhere,
     /// A write may have happened. A retry with the same request id is applied only once.
     SameId,
-    /// The change may still happen. The client should check before it retries.
+    /// The change may still take effect. The client should check whether it has before retrying.
     CheckFirst,
 }
 
@@ -46,7 +46,7 @@ macro_rules! reasons {
         }
 
         impl Reason {
-            /// All reasons, in the order of the table.
+            /// All error reasons, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
             /// The stable, machine-readable name, such as `NOT_FOUND`.
@@ -73,7 +73,7 @@ macro_rules! reasons {
                 match self { $(Self::$name => Retry::$retry,)+ }
             }
 
-            /// The human-readable description.
+            /// The human-readable description of the error.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(Self::$name => $meaning.trim_ascii(),)+ }

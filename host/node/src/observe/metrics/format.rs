@@ -11,7 +11,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The content type of a page in this format.
+    /// The HTTP content type of a `/metrics` response in this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -27,7 +27,8 @@ impl Format {
             let (kind, parameters) = range.split_once(';').unwrap_or((range, ""));
             let format = match kind.trim().to_ascii_lowercase().as_str() {
                 "application/openmetrics-text" => Self::OpenMetrics,
-                // Browsers accept these. They display plain text, but would download OpenMetrics as a file.
+                // Browsers get the Prometheus format: they display plain text, but would download OpenMetrics as a
+                // file.
                 "text/plain" | "text/html" | "text/*" => Self::Text,
                 _ => return None,
             };
@@ -35,12 +36,12 @@ impl Format {
             let quality: f32 = quality.map_or(Some(1.0), |text| text.trim().parse().ok())?;
             (quality > 0.0).then_some((quality, format))
         };
-        // With equal quality, the first one wins.
+        // If two media types in the `Accept` header have the same `q` value, the first one wins.
         let best = accept.split(',').filter_map(offer).reduce(|best, next| if next.0 > best.0 { next } else { best });
         best.map(|(_, format)| format).unwrap_or_default()
     }
 
-    /// Converts a page from OpenMetrics to this format.
+    /// Converts metrics from OpenMetrics text to this format.
     #[must_use]
     pub fn convert(self, open_metrics: String) -> String {
         match self {
@@ -57,7 +58,8 @@ fn text(open_metrics: &str) -> String {
     let mut help = "";
     for line in open_metrics.lines() {
         if let Some(line) = line.strip_prefix("# HELP ") {
-            // The suffix depends on the `TYPE` line, which comes next.
+            // Hold back the `HELP` line, because the suffix of the metric's name depends on the `TYPE` line that
+            // follows.
             help = line.split_once(' ').map_or("", |(_, help)| help);
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|line| line.split_once(' ')) {
             let (suffix, kind) = match kind {

@@ -4,10 +4,8 @@ use mks_logic::port::TypeError;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 
-/// Label names and values.
 pub(super) type Labels<const N: usize> = [(&'static str, &'static str); N];
 
-/// Maps an array in order.
 pub(super) fn each<T: Copy, M, const N: usize>(all: [T; N], make: impl FnMut(T) -> M) -> [M; N] {
     all.map(make)
 }
@@ -24,10 +22,10 @@ macro_rules! label {
         }
 
         impl $name {
-            /// All values, in declaration order.
+            /// All values of the label, in declaration order.
             pub const ALL: [Self; $count] = [$(Self::$variant,)*];
 
-            /// The value of the label.
+            /// The label's value as it appears in `/metrics`.
             #[must_use]
             pub const fn word(self) -> &'static str {
                 match self {
@@ -46,7 +44,7 @@ label!(
     /// How an operation ended.
     Outcome, "outcome", 11, {
         Ok = "ok",
-        /// A get of an absent key.
+        /// A read found no value for the key.
         NotFound = "not_found",
         /// The request was invalid, or the data type rejected it.
         Invalid = "invalid",
@@ -56,15 +54,15 @@ label!(
         Busy = "busy",
         /// Not enough owners answered in time.
         Timeout = "timeout",
-        /// Too many owners refused.
+        /// Too many replicas refused the request for a quorum to be possible.
         QuorumLost = "quorum_lost",
-        /// There is no ring, no owner is reachable, or the node may not write yet.
+        /// The cluster is still forming, no replica is reachable, or this node may not write yet.
         Unavailable = "unavailable",
         /// A request with the same request id is still in progress.
         UnderWay = "under_way",
         /// The key has reached the limit of siblings.
         TooManySiblings = "too_many_siblings",
-        /// The data type failed.
+        /// The keyspace's data type plugin failed.
         TypeFailed = "type_failed",
     }
 );
@@ -72,19 +70,19 @@ label!(
 label!(
     /// The listener on which an input arrived.
     Surface, "surface", 4, {
-        /// Clients, over gRPC.
+        /// The gRPC port for clients.
         Grpc = "grpc",
-        /// Clients, over HTTP.
+        /// The HTTP port for clients.
         Http = "http",
-        /// Other nodes, over TCP.
+        /// The TCP port for other nodes.
         Peer = "peer",
-        /// Other nodes, over UDP.
+        /// The UDP port for gossip between nodes.
         Gossip = "gossip",
     }
 );
 
 impl Outcome {
-    /// Classifies the reply of an operation.
+    /// Maps the reply of an operation to its `outcome` label.
     #[must_use]
     pub fn of(reply: &Reply) -> Self {
         match reply {

@@ -162,7 +162,7 @@ impl Metrics {
         self.latency[kind as usize].observe(latency_us);
     }
 
-    /// Like [`Self::operation`], with the outcome taken from `reply`.
+    /// Records the latency of an operation that this node coordinated, and the outcome that `reply` shows.
     pub fn reply(&self, kind: OperationKind, reply: &Reply, latency_us: u64) {
         self.operation(kind, Outcome::of(reply), latency_us);
     }
@@ -172,7 +172,7 @@ impl Metrics {
         self.malformed[surface as usize].inc();
     }
 
-    /// The number of malformed inputs on `surface`.
+    /// The number of malformed inputs that arrived on the listener `surface`.
     #[must_use]
     pub fn malformed_count(&self, surface: Surface) -> u64 {
         self.malformed[surface as usize].get()
@@ -207,7 +207,7 @@ impl Metrics {
         }
     }
 
-    /// Adds the increase of the logic's statistics from `before` to `now`.
+    /// Increments the request counters by the difference between two snapshots of the node's statistics.
     pub fn logic(&self, before: Stats, now: Stats) {
         self.retimestamps.inc_by(now.retimestamps - before.retimestamps);
         self.forwards.inc_by(now.forwards - before.forwards);
@@ -281,7 +281,7 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all metrics and `samples`. This is for samples whose source the registry must not keep alive.
+    /// Encodes all metrics plus the extra `samples`, whose source need not be registered and thus kept alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");

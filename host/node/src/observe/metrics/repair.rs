@@ -38,7 +38,7 @@ impl Counters {
         }
     }
 
-    /// Adds the increase from `before` to `now` to the counters.
+    /// Increments the read repair and hint counters by the difference between two snapshots of the statistics.
     pub(super) fn add(&self, before: Stats, now: Stats) {
         add_deltas(&self.repairs, before.repairs, now.repairs);
         self.repairs_dropped.inc_by(now.repairs_dropped - before.repairs_dropped);

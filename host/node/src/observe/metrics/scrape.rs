@@ -7,7 +7,7 @@ use prometheus_client::metrics::MetricType;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// A callback that returns the current samples.
+/// A callback that returns current metric values at each scrape.
 pub(super) type Scrape = Box<dyn Fn() -> Vec<Sample> + Send + Sync>;
 
 /// One value of a metric, with its labels.
@@ -15,7 +15,7 @@ pub(super) type Scrape = Box<dyn Fn() -> Vec<Sample> + Send + Sync>;
 pub struct Sample {
     /// The metric's name, without the prefix `mks_` and, for counters, without the suffix `_total`.
     pub name: Cow<'static, str>,
-    /// The human-readable description.
+    /// The help text of the metric.
     pub help: Cow<'static, str>,
     pub kind: SampleKind,
     /// The label names and values.
@@ -26,9 +26,9 @@ pub struct Sample {
 /// The metric type of a [`Sample`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SampleKind {
-    /// The value only rises while the process runs.
+    /// A counter, whose value only rises while the process runs.
     Counter,
-    /// The value can rise and fall.
+    /// A gauge, whose value can rise and fall.
     Gauge,
 }
 
@@ -102,7 +102,8 @@ pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
     samples
 }
 
-/// The samples of a shadow engine. The write times of both engines cover the same batches, so they can be compared.
+/// The metrics of a shadow engine, a second storage engine on trial. The write times of the active and the shadow
+/// engine cover the same batches, so they can be compared.
 fn shadow_samples(store_engine: &str, stats: &ShadowStats) -> Vec<Sample> {
     use SampleKind::{Counter, Gauge};
     let mut samples = vec![

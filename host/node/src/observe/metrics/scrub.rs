@@ -1,4 +1,4 @@
-//! Metrics of scrub.
+//! Metrics of scrub, the background check for damaged records on disk.
 
 use super::scrape::{Sample, SampleKind};
 use super::{add_deltas, counter, family, gauge};
@@ -50,7 +50,7 @@ impl Counters {
         }
     }
 
-    /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
+    /// Updates the scrub counters and gauges from two consecutive snapshots of the statistics.
     pub(super) fn add(&self, before: ScrubStats, now: ScrubStats) {
         add_deltas(&self.faults, by_kind(before), by_kind(now));
         self.passes.inc_by(now.passes - before.passes);

@@ -1,4 +1,4 @@
-//! Metrics of shadow plugins.
+//! Metrics of shadow plugins, which run on trial beside the active plugin of a keyspace.
 
 use super::scrape::{Sample, SampleKind};
 use crate::cluster::plugins::Shadows;
@@ -15,7 +15,7 @@ const COUNTERS: [CounterSpec; 4] = [
     ("shadow_dropped", "Conflicts that were not sent to the shadow", |f| f.dropped),
 ];
 
-/// The samples of all counters, for each keyspace that has a shadow.
+/// The current values of all trial counters, for each keyspace that has a plugin on trial.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {

@@ -50,7 +50,7 @@ impl Counters {
         }
     }
 
-    /// Adds the increase from `before` to `now` to the counters, and sets the gauges.
+    /// Updates the anti-entropy counters and gauges from two consecutive snapshots of the statistics.
     pub(super) fn add(&self, before: SyncStats, now: SyncStats) {
         add_deltas(&self.sessions, by_outcome(before), by_outcome(now));
         self.bytes.inc_by(now.bytes - before.bytes);

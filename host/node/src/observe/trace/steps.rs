@@ -1,7 +1,7 @@
-//! Creates the spans of traced requests from the inputs and effects of the logic, which has no tracing itself.
+//! Creates tracing spans from the inputs and effects of the node's state machine, which has no tracing code itself.
 //!
-//! The effects of a step belong to the span of its input. Tags and job ids connect an effect with the later input
-//! that answers it.
+//! The effects of one step belong to the span of that step's input. Message tags and job ids link an effect to the
+//! later input that answers it.
 
 use super::{Parent, Span, Tracer};
 use mks_logic::model::id::NodeId;
@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 
 /// While this many spans are open, further work is not traced.
 const OPEN_MAX: usize = 4_096;
-/// A span without an answer ends after this time.
+/// A span whose request or disk job never gets a response is ended after this time.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What an open span waits for.
+/// The request, message or disk job whose completion ends a tracing span.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Work {
     Request(Ticket),
@@ -38,7 +38,7 @@ struct Open {
 pub(crate) struct Steps {
     tracer: Tracer,
     open: BTreeMap<Work, Open>,
-    /// The span that caused the current step.
+    /// The span of the input that the event loop is currently handling.
     cause: Option<Parent>,
 }
 
@@ -47,8 +47,8 @@ impl Steps {
         Self { tracer, open: BTreeMap::new(), cause: None }
     }
 
-    /// Starts or ends a span for an input, before the logic handles it. `parent` is the trace context that came with
-    /// the input.
+    /// Starts or ends a span for an input of the node's state machine, before the input is handled. `parent` is the
+    /// trace context that came with the input.
     pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
         self.cause = match input {
             Input::Client { ticket, .. } => {
@@ -68,7 +68,7 @@ impl Steps {
         };
     }
 
-    /// Starts or ends a span for an effect of the current step. Returns the trace context that its message must carry.
+    /// Starts or ends a span for an effect of the state machine. Returns the trace context for an outgoing message.
     pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
         let (job, name) = match effect {
             Effect::Send { to, message } if message.is_answer() => {
@@ -77,8 +77,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A timer triggers a hedged read, so the step has no span. Use the parent of the operation's other
-                // messages.
+                // A hedged read is triggered by a timer, which has no span. So use the same parent span as the
+                // operation's other messages.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
@@ -95,7 +95,7 @@ impl Steps {
         None
     }
 
-    /// Ends the spans whose answers were lost.
+    /// Ends the spans that have waited too long for a response.
     pub(crate) fn expire(&mut self) {
         for (_, mut open) in self.open.extract_if(.., |_, open| open.since.elapsed() > OPEN_TIME_MAX) {
             open.span.fail("no answer".to_owned());
@@ -116,7 +116,7 @@ impl Steps {
         Some(child)
     }
 
-    /// Ends the span of `work`. Returns its parent, which becomes the cause of the following effects.
+    /// Ends the span of `work`. Returns that span's parent, under which the resulting effects are traced.
     fn end(&mut self, work: Work, failure: Option<String>) -> Option<Parent> {
         let Open { mut span, parent, .. } = self.open.remove(&work)?;
         failure.into_iter().for_each(|reason| span.fail(reason));

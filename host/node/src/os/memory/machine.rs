@@ -6,7 +6,7 @@ use std::path::Path;
 /// The smallest memory limit that a node runs with.
 pub const LIMIT_BYTES_MIN: u64 = 256 << 20;
 
-/// The memory that a process may use, bytes.
+/// The memory that a process may use, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Machine {
     /// The machine's RAM. Zero if unknown.
@@ -16,7 +16,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads the values for this process from the operating system.
+    /// Reads the host's RAM and this process's cgroup limit from the operating system.
     #[must_use]
     pub fn detect() -> Self {
         let (physical_bytes, groups) = (physical_bytes(), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());

@@ -1,4 +1,4 @@
-//! The digest table, shared between the disk threads.
+//! Shares the anti-entropy digests of the stored records between the disk threads.
 
 use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
@@ -14,7 +14,7 @@ impl SharedDigests {
         Self(Mutex::new(table))
     }
 
-    /// Updates the table with the current keyspaces and the largest replication factor of each.
+    /// Updates the digest table with the current keyspaces and the largest replication factor of each.
     pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.with_digests(|table| table.set_keyspaces(keyspaces));
     }

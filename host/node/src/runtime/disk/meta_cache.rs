@@ -9,8 +9,8 @@ use rand::rngs::SysRng;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// One shard for each value of [`Fingerprint::shard`]. While a shard's table grows, it briefly blocks only its own
-/// keys.
+/// The number of cache shards, one per value of [`Fingerprint::shard`]. Resizing a shard briefly blocks only the keys
+/// in that shard.
 const SHARDS: usize = 256;
 
 /// A thread-safe cache of record metadata. No lock is held across a disk access.
@@ -23,7 +23,7 @@ pub struct SharedMetaCache {
 
 struct Shard {
     table: MetaTable,
-    /// Counts the writer thread's updates of this shard. The writer updates the cache after each change of a record.
+    /// Counts the writer thread's updates of this shard, so that a reader can detect a concurrent write.
     changes: u64,
 }
 

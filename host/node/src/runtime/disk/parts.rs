@@ -34,7 +34,7 @@ pub struct DiskParts {
     pub dots: Arc<DotAllocator>,
     /// Resolvers on trial. They get a copy of each conflict after the keyspace's own resolver has resolved it.
     pub shadows: Arc<Shadows>,
-    /// The clock of the logic, for the deadlines of plugin calls.
+    /// The node's clock, for the deadlines of plugin calls.
     pub clock: Arc<NodeClock>,
     /// Carries job results to the event loop.
     pub events: mpsc::Sender<Event>,

@@ -39,7 +39,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
     }
 }
 
-/// Waits for jobs, and takes point reads up to the size of a group. Any other job ends the group.
+/// Waits for disk jobs, and collects a batch of single-key reads. Any other kind of job ends the batch.
 fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
     let queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
     let mut group = queue.recv().ok()?;
@@ -65,7 +65,7 @@ pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
 
 fn call_plugin(parts: &DiskParts, job: Job) -> bool {
     let Job::Plugin(call) = &job else { return parts.run(job) };
-    // Without this check, a slow plugin would spend its time on expired requests and never catch up.
+    // Skip calls whose deadline has passed. Otherwise a slow plugin would work on expired requests and never catch up.
     if parts.clock.now().mono_us >= call.until {
         let outcome = Outcome::Called(call.timed_out());
         return parts.report(vec![job.done(outcome)]);

@@ -13,25 +13,25 @@ use tokio::time::Instant;
 
 /// The time that the plugins of all queued keyspaces together may take in one commit.
 const SLICE: Duration = Duration::from_millis(2);
-/// Replaces [`SLICE`] while no other keyspace is writing.
+/// The time that plugins may take in one commit while only one keyspace is writing.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
-/// A keyspace pauses after a commit in which its plugin ran for at least this long.
+/// A keyspace's writes are paused after a commit in which its plugin ran for at least this long.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
-/// A keyspace's pause is this multiple of the time that its plugin ran.
+/// A slow keyspace's writes are paused for this multiple of the time that its plugin ran.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A keyspace counts as busy for this long after a write.
+/// A keyspace counts as actively writing for this long after its last write.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
-/// The assumed cost of a write before the first measurement, chosen so that the first slice holds one write.
+/// The assumed plugin time per write before any measurement. It is so high that the first commit takes only one write.
 const COST_INITIAL: Duration = SLICE_ALONE;
-/// The queue of an idle keyspace is removed after this time, along with its cost estimate.
+/// An idle keyspace's write queue, and its estimate of plugin time per write, are removed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most writes in one slice.
+/// The most writes that the scheduler releases for one commit.
 const WRITES_MAX: usize = 512;
 
 /// The scheduling state of one keyspace.
 struct KeyspaceQueue {
-    /// The queued writes, each with its arrival number.
+    /// The queued writes, each with a sequence number that gives its order of arrival.
     waiting: VecDeque<(u64, WriteJob)>,
     /// The estimated plugin time per write.
     cost: Duration,
@@ -45,7 +45,7 @@ pub(super) struct WriteScheduler {
     queues: BTreeMap<KeyspaceId, KeyspaceQueue>,
     /// The two distinct keyspaces that wrote most recently, newest first, each with the time of its latest write.
     latest: [Option<(KeyspaceId, Instant)>; 2],
-    /// Set when the node is stopping, so that keyspaces no longer pause.
+    /// Set when the node is stopping, so that the writes of slow keyspaces are no longer paused.
     pub(super) is_draining: bool,
 }
 
@@ -103,12 +103,13 @@ impl WriteScheduler {
         self.queues.values().filter(|queue| !queue.waiting.is_empty()).map(|queue| queue.paused_until).min()
     }
 
-    /// The arrival number of the oldest queued write.
+    /// The sequence number, in order of arrival, of the oldest queued write.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.queues.values().filter_map(|queue| queue.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
 
-    /// Updates the cost estimates and pauses after a commit of `writes`. `took` is the time that each plugin ran.
+    /// After a commit of `writes`, updates each keyspace's estimated plugin time per write, and pauses slow keyspaces.
+    /// `took` is the time that each plugin ran.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
         let mut per_plugin: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut per_keyspace: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();
@@ -117,14 +118,14 @@ impl WriteScheduler {
             *per_keyspace.entry(*write).or_default() += 1;
         }
         for ((keyspace, plugin), writes) in per_keyspace {
-            // Two keyspaces may have the same plugin.
+            // Keyspaces may share a plugin, so divide the plugin's time among the writes of all of them.
             let each = took.get(&plugin).copied().unwrap_or_default() / per_plugin[&plugin];
             let all = each * writes;
             if all < SLOW_THRESHOLD && !self.queues.contains_key(&keyspace) {
                 continue;
             }
             let queue = self.queue(now, keyspace);
-            // The estimate rises immediately, but falls by at most half per commit.
+            // The estimated plugin time per write rises immediately, but falls by at most half per commit.
             queue.cost = each.max(queue.cost / 2);
             queue.last_used = now;
             queue.paused_until = if all < SLOW_THRESHOLD { now } else { now + (all * PAUSE_FACTOR).min(PAUSE_MAX) };

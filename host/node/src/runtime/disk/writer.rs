@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 /// The most jobs in one commit.
 const GROUP_JOBS_MAX: usize = 512;
-/// A commit takes no further job once its values reach this size.
+/// No more jobs are added to a group commit once its values reach this total size.
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// After maintenance jobs have run for this long, the writer thread returns to the writes.
 const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
@@ -49,7 +49,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
                 Ok(received) => waiting.extend(received),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
-                // The node is stopping, so there are no clients to pause for.
+                // The node is stopping, so finish the queued jobs without the pauses that protect client latency.
                 Err(RecvTimeoutError::Disconnected) => (scheduler.is_draining, paused_until) = (true, Instant::now()),
             }
         }
@@ -67,7 +67,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
             }
         }
         writes.extend(scheduler.due(Instant::now()));
-        // Writes are committed first, because requests wait for them. Only sloppy writes wait for hints.
+        // Commit writes before hints: clients wait for every write, but for hints only in a sloppy quorum.
         let clients_write = writes.iter().any(|job| job.fresh);
         if !(commit(parts, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
             return;
@@ -104,7 +104,7 @@ fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, ol
 /// The size of the value that a job adds to a commit.
 fn value_bytes(job: &Job) -> usize {
     match job {
-        // The new state of a data type is about as large as the states that the coordinator has read.
+        // Estimate a data type's (CRDT's) new value by the size of the versions that the coordinator has read.
         Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
@@ -145,7 +145,7 @@ fn commit(parts: &DiskParts, timer: &PluginTimer<'_>, scheduler: &mut WriteSched
     keep_running
 }
 
-/// Commits a group of hint jobs and reports their end. Returns false if the writer must stop.
+/// Commits a group of hinted handoff jobs and reports their results. Returns false if the writer thread must stop.
 fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
     if group.is_empty() {
         return true;

@@ -18,7 +18,7 @@ const ENTRY: u8 = b'e';
 
 /// One AppendEntries message carries at most this many entries, so that it stays small.
 const ENTRIES_PER_READ_MAX: u64 = 64;
-/// An AppendEntries message ends with the entry that reaches this size. Nodes reject messages of a few times this size.
+/// No more entries are added to an AppendEntries message of this size. Receivers reject messages a few times larger.
 const BYTES_PER_READ_MAX: usize = 1 << 20;
 
 /// Raft's log and vote in [`Table::Log`]. Cheap to clone; clones share the store.
@@ -28,7 +28,7 @@ pub struct LogStore {
     ends: Arc<Mutex<Ends>>,
 }
 
-/// The last purged entry and the last entry. They are cached, because finding the last entry takes a scan.
+/// The last purged entry and the last entry of the Raft log. Both are cached, because finding the end takes a scan.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ends {
     purged: Option<LogId>,

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 const IMAGE: &[u8] = b"m";
 const SNAPSHOT: &[u8] = b"s";
 
-/// The state machine in [`Table::Log`]. Cheap to clone; clones share the state.
+/// Raft's state machine, stored in [`Table::Log`]. Cheap to clone; clones share the state.
 #[derive(Clone)]
 pub struct Machine {
     store: Arc<dyn Store>,
@@ -34,7 +34,7 @@ struct Image {
     state: Arc<State>,
 }
 
-/// A snapshot as it is stored: what it covers, and the encoded [`State`].
+/// A stored Raft snapshot: its metadata, such as the last included entry, and the encoded cluster [`State`].
 #[derive(Serialize, Deserialize)]
 struct Stored {
     meta: SnapshotMeta,
@@ -102,13 +102,13 @@ impl Machine {
                 }
             });
         }
-        // Sync changes of access control, so that a power cut can't bring back a revoked right.
+        // Fsync changes of access control, so that a power cut can't bring back a revoked right.
         let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
         self.put(image, None, durability)?;
         Ok(answers)
     }
 
-    /// Stores an image, and then publishes its state to the subscribers. It blocks.
+    /// Writes the state machine to the store, and then publishes the new cluster state to subscribers. It blocks.
     fn put(&self, image: Image, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
         let parts = (&image.applied, &image.membership, image.state.as_ref());
         let value = encode_state(image.state.level, &parts)?.into();
@@ -144,7 +144,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Replaces the state with that of a snapshot, and stores both. It blocks.
+    /// Replaces the cluster state with a snapshot's content, and stores both the state and the snapshot. It blocks.
     fn install(&self, stored: Stored) -> Result<(), StoreError> {
         let state: State = decode_state(&stored.data)?;
         let change = snapshot_change(&stored)?;

@@ -94,7 +94,7 @@ mod tests {
     use std::sync::Mutex;
     use std::thread;
 
-    /// Fails with the queued errors, and then writes to memory.
+    /// A test store whose writes first return a given list of errors, and then succeed in memory.
     struct Disk {
         memory: Arc<dyn Store>,
         errors: Mutex<Vec<StoreError>>,
