@@ -86,8 +86,8 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// The target directory of the plugins, shared by all profiles of the outer build. Clones of the repository share the
-/// directory only if that avoids rebuilding the standard library.
+/// The cargo target directory for plugins, shared by all profiles of the workspace's build. Clones of the repository
+/// share the directory only if that avoids rebuilding the standard library.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
     let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");

@@ -1,7 +1,7 @@
-//! Loads storage adapters and validates their plans.
+//! Loads storage adapter plugins and validates their output.
 //!
-//! An adapter turns the operator's options into a plan for a native storage engine. The adapter also declares whether
-//! it intercepts keys and values.
+//! An adapter turns the operator's options into a plan: which native storage engine to open, with which settings. The
+//! adapter also declares whether it intercepts keys and values.
 
 use crate::bindings::storage_adapter::adapter as wit;
 use crate::builtin;
@@ -21,22 +21,22 @@ use wasmtime::component::InstancePre;
 pub(crate) const INTERFACE: ContractInterface = ContractInterface("my-key-store:storage-adapter/adapter@0.1.1");
 /// The maximum number of memtables that are full at the same time, as stated in the WIT contract.
 const MEMTABLES_FULL_MAX: u64 = 7;
-/// The allowed number of worker threads in a plan.
+/// The number of worker threads that a storage adapter may configure for a storage engine.
 const WORKERS: std::ops::RangeInclusive<u32> = 2..=64;
 
 /// A storage adapter that has accepted its options.
 #[derive(Clone, Debug)]
 pub struct OpenedAdapter {
     pub info: AdapterInfo,
-    /// The plan for a native storage engine, if the adapter selects an engine.
+    /// The native storage engine that the adapter selects, if any, with the engine's settings.
     pub plan: Option<StoragePlan>,
-    /// Set if the adapter intercepts values.
+    /// Transforms the values that the node stores and loads. `None` if the adapter does not intercept values.
     pub values: Option<Arc<ValueAdapter>>,
     /// Set if the plugin is a storage engine rather than an adapter.
     pub engine: Option<Arc<StorageEngine>>,
 }
 
-/// Returns an adapter's name and version without requesting a plan.
+/// Returns a storage adapter's name and version, without passing it any options.
 pub(crate) fn info(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<AdapterInfo, SandboxError> {
     let (_, _, about) = describe(adapters, name, &linked(adapters, name, loaded)?)?;
     Ok(AdapterInfo { name: about.info.name, version: about.info.version })
@@ -69,7 +69,8 @@ fn call_error(deadline: Deadline, name: &str, store: &Store<HostState>, error: &
     SandboxError::Failed { component: name.to_owned(), reason: deadline.explain_call(store, error) }
 }
 
-/// Loads an adapter or a storage engine. An adapter's `open` runs in a fresh instance, and the plan is validated.
+/// Loads a storage adapter or a storage engine. An adapter's `open` runs in a new instance, and its result is
+/// validated.
 pub(crate) fn open(
     adapters: Adapters<'_>,
     source: &AdapterSource,
@@ -149,7 +150,7 @@ fn refused(about: &wit::Description, refusal: wit::Refusal) -> SandboxError {
     }
 }
 
-/// Validates a plan: adapters are untrusted, and the node must be able to apply the settings.
+/// Validates the engine settings that an untrusted storage adapter has returned, so that the node can apply them.
 fn validate_plan(
     about: wit::Description,
     plan: wit::Plan,

@@ -2,7 +2,7 @@
 // The host uses only the interfaces of some worlds, because a component may implement just a part of a world.
 #![allow(dead_code, unsafe_code, missing_debug_implementations, unreachable_pub, clippy::all)]
 
-/// World `value-resolver`. A plain resolver implements a subset of this world.
+/// Bindings for resolvers. A resolver that reads only metadata implements a subset of the WIT world `value-resolver`.
 pub(crate) mod resolver {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/resolver.wit"],
@@ -15,7 +15,7 @@ pub(crate) mod resolver {
     pub(crate) use my_key_store::resolver::siblings;
 }
 
-/// World `delta-datatype`. A plain data type implements a subset of this world.
+/// Bindings for data types. A data type without summaries implements a subset of the WIT world `delta-datatype`.
 pub(crate) mod datatype {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/datatype.wit"],
@@ -26,7 +26,7 @@ pub(crate) mod datatype {
     pub(crate) use exports::my_key_store::datatype::{crdt, crdt_delta};
 }
 
-/// World `value-adapter`. A plain storage adapter implements a subset of this world.
+/// Bindings for storage adapters. An adapter that sees no values implements a subset of the WIT world `value-adapter`.
 pub(crate) mod storage_adapter {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/storage-adapter.wit"],
@@ -37,7 +37,7 @@ pub(crate) mod storage_adapter {
     pub(crate) use exports::my_key_store::storage_adapter::{adapter, values};
 }
 
-/// World `storage-engine`.
+/// Bindings for storage engine plugins.
 pub(crate) mod storage_engine {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/storage-engine.wit"],

@@ -37,7 +37,7 @@ pub enum CacheState {
     },
 }
 
-/// The on-disk cache of native code, keyed by content hash and engine tag.
+/// The on-disk cache of the plugins' native code, keyed by a plugin's content hash and a hash of the compiler settings.
 pub(crate) struct Cache {
     native: PathBuf,
     record: PathBuf,
@@ -114,8 +114,8 @@ impl Cache {
         let kept = dir_lock.and_then(|_dir_lock| {
             write_atomic(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
-            // Record only the new file's hash. Copying all hashes would accept files that were corrupted in the
-            // meantime.
+            // Record only the new file's hash. Recording the current hashes of the other files would accept any that
+            // were corrupted since they were written.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
@@ -153,7 +153,8 @@ impl Cache {
         }
     }
 
-    /// Deletes unrecorded and corrupt files, then the files with a different engine tag, and updates the fingerprint.
+    /// Deletes cached files that are unknown, corrupt or compiled with other settings, and records the hashes of the
+    /// rest.
     fn check(&self) -> io::Result<CacheState> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.native)?;
         let _dir_lock = self.lock_directory()?;

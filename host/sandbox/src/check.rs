@@ -1,5 +1,5 @@
-//! Property tests and benchmarks for plugins. Plugin authors and the cluster use them to check that a plugin obeys the
-//! laws, and to measure its cost.
+//! Property tests and benchmarks for plugins. Plugin authors and the cluster use them to check that a plugin has the
+//! properties that its contract requires ("laws"), and to measure its cost.
 
 mod adapter;
 mod engine;
@@ -19,9 +19,10 @@ pub use adapter::{adapter, measure_adapter};
 pub use engine::{engine, measure_engine};
 pub use mks_laws::{Broken, Law, Options, Passed, Random};
 
-/// Searches for a history in which a resolver breaks a law. 10,000 cases take one to two seconds for a Rust resolver.
+/// Property-tests a resolver against the rules that make replicas converge. 10,000 cases take one to two seconds for a
+/// Rust resolver.
 ///
-/// If `values` is not empty, most writes use one of its values.
+/// If `values` is not empty, most generated writes use one of its values.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -42,7 +43,7 @@ pub fn same_answers(
     Broken::reproducible(options, |options| mks_laws::compare_resolvers(&tested(first), &tested(second), options))
 }
 
-/// Searches for a history in which a data type breaks a law. Uses `operations` as samples if it is not empty.
+/// Property-tests a data type against the rules of a CRDT. `operations` holds optional sample operations.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -74,7 +75,7 @@ pub struct PluginStats {
 /// The number of conflicts in a benchmark batch.
 const BATCH: usize = 100;
 
-/// Benchmarks a resolver for about `each` per kind of call. Uses `values` as samples if it is not empty.
+/// Benchmarks a resolver. Each kind of call runs for about the duration `each`. `values` holds optional sample values.
 ///
 /// # Errors
 /// Fails if a plugin call fails.
@@ -116,7 +117,7 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
     Ok(PluginStats { calls, memory_bytes: instance.memory_bytes() })
 }
 
-/// Benchmarks a data type for about `each` per kind of call. Uses `operations` as samples if it is not empty.
+/// Benchmarks a data type. Each kind of call runs for about the duration `each`. `operations` holds optional samples.
 ///
 /// # Errors
 /// Fails if a plugin call fails, or the plugin rejects every operation.
@@ -189,7 +190,7 @@ fn contents(conflict: &[Version]) -> Values {
     Values { key: Bytes::from_static(b"key"), values }
 }
 
-/// Runs `call` in a fresh instance or in the warm instance `kept`, depending on `life`. A failure drops the instance.
+/// Runs `call` in a new plugin instance or in a reused one, as `life` selects. An instance whose call fails is dropped.
 fn with_instance<I, T, E>(
     life: Life,
     kept: &RefCell<Option<I>>,
@@ -250,7 +251,7 @@ impl mks_laws::Resolver for TestedResolver<'_> {
             return None;
         }
         let (columns, values) = (columns(&[conflict]), contents(conflict));
-        // A node returns such siblings to the reader without a call, so the plugin need not have memory for them.
+        // A node returns oversized siblings to the client unmerged, so the plugin need not have memory for them.
         if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
             return Some(Ok(Answer::KeepAll));
         }
@@ -294,7 +295,7 @@ impl TestedDataType<'_> {
         call: impl FnOnce(&mut data_type::Instance) -> Result<T, DataTypeError>,
     ) -> Result<Result<T, String>, String> {
         let new = || self.data_type.instantiate().map_err(DataTypeError::from);
-        // A rejection is a normal result, so the instance is kept.
+        // A plugin that rejects its input has not failed, so its instance can be reused.
         let call = |instance: &mut data_type::Instance| match call(instance) {
             Ok(answer) => Ok(Ok(answer)),
             Err(DataTypeError::Refused(reason)) => Ok(Err(reason)),

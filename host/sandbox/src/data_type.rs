@@ -34,7 +34,8 @@ const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// A call's deadline grows by one millisecond per this many input bytes. An or-set of short strings needs a fraction of
 /// that time.
 const BYTES_PER_MS: usize = 1 << 10;
-/// For the detection of slow calls, this many bytes of state count as one conflict.
+/// The circuit breaker allows CPU time per resolved conflict. For a CRDT, this many bytes of state count as one
+/// conflict.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The bytes of memory that a call may use per input byte. An or-set of short strings needs less than 100.
 const MEMORY_PER_BYTE: usize = 1 << 10;
@@ -46,7 +47,8 @@ const COPIES_MIN: usize = 4;
 pub struct Effect {
     /// The new state.
     pub state: Vec<u8>,
-    /// The smallest state that carries the same change to other replicas, if it is smaller than the full state.
+    /// A CRDT delta that carries the operation's change to other replicas. Set only if it is smaller than the full
+    /// state.
     pub delta: Option<Vec<u8>>,
     /// The reply for the client.
     pub reply: Option<Vec<u8>>,
@@ -98,7 +100,8 @@ impl From<CallError> for DataTypeError {
 impl From<DataTypeError> for TypeError {
     fn from(error: DataTypeError) -> Self {
         match error {
-            // The client's operation caused the size error, so this is a rejection and not a plugin failure.
+            // An oversized input or value is the client's fault, so it counts as a rejection and not as a plugin
+            // failure.
             DataTypeError::Refused(_) | DataTypeError::TooLarge { .. } | DataTypeError::Full { .. } => {
                 Self::Refused(error.to_string())
             }
@@ -283,7 +286,8 @@ impl DataType {
 
     /// Merges one or more states, using several plugin calls if the states are many or large.
     pub(crate) fn join_all(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        // These states were already stored, so an invalid state is a failure and not the client's fault.
+        // The states to merge were already stored, so an invalid state counts as a plugin failure, not as a client
+        // error.
         let failed = |error: DataTypeError| match error {
             DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
             error => TypeError::Failed(error.to_string()),
@@ -426,7 +430,7 @@ impl DataType {
         self.call(instance, 0, |Instance { store, crdt, .. }| crdt.call_sample(store, seed).map(Ok))
     }
 
-    /// Creates an instance with the limits for small states, as used by the law checks.
+    /// Creates a plugin instance for the property tests, with the time and memory limits that apply to small states.
     pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
         self.instantiate_within(self.bounds.deadline(0), 0)
     }
@@ -504,7 +508,8 @@ impl DataType {
         fits(what, bytes, self.bounds.state_bytes_max.saturating_add(given))
     }
 
-    /// Checks that an enlarged value is still small enough for its diverged copies to be merged later.
+    /// Checks that a CRDT value that an operation has enlarged is still small enough to merge its diverged replicas
+    /// later.
     fn check_growth(&self, state_bytes: usize, memory_bytes: usize) -> Result<(), DataTypeError> {
         let Bounds { state_bytes_max, growth_bytes_max, .. } = self.bounds;
         let of = |what, bytes, max| if bytes <= max { Ok(()) } else { Err(DataTypeError::Full { what, bytes, max }) };

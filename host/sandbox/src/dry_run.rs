@@ -1,4 +1,4 @@
-//! Dry runs of resolvers and data types, for shadow plugins whose results decide nothing.
+//! Dry runs of resolvers and data types that are on trial ("shadows"), whose results do not affect stored data.
 
 use crate::sandbox::Sandbox;
 use bytes::Bytes;
@@ -9,8 +9,8 @@ use mks_logic::port::{
 };
 use std::sync::Arc;
 
-/// Calls a sandbox's resolvers and data types with the normal limits, but failures do not count towards a quarantine.
-/// So a plugin that fails as a shadow keeps running in the keyspaces that really use it.
+/// Calls resolvers and data types with the normal limits, but their failures do not trip the circuit breaker. So a
+/// plugin that fails on trial in one keyspace keeps running in the keyspaces that really use it.
 #[derive(Clone, Debug)]
 pub struct DryRun(Arc<Sandbox>);
 

@@ -41,7 +41,7 @@ const HANDLES_MAX: usize = 16;
 /// Text from or about a plugin is truncated to this number of characters.
 const REASON_CHARS_MAX: usize = 300;
 
-/// How often the deadline of a call is extended, at most, while its thread is starved of CPU time.
+/// The maximum number of times that a plugin call's deadline is extended because its thread is starved of CPU time.
 const EXTENSIONS_MAX: u32 = 50;
 
 /// The host's state for one plugin instance, kept in its wasmtime `Store`.
@@ -51,7 +51,7 @@ pub(crate) struct HostState {
     timer: CallTimer,
     /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
-    /// The key and values that a resolver may read during a `by-value` call.
+    /// The key and the sibling values that a resolver may read while it resolves a conflict by value.
     pub(crate) siblings: Option<Siblings>,
     /// The directory of a storage engine.
     pub(crate) files: Option<Arc<dyn Files>>,
@@ -236,7 +236,7 @@ impl Deadline {
 
     /// Creates a deadline of at least `ms` milliseconds and at most two ticks more.
     pub(crate) const fn new(ms: u64) -> Self {
-        // The current tick may be about to end, so it does not count.
+        // Add one timer tick, because the current tick may be about to end.
         let ticks = ms.div_ceil(TICK.as_millis() as u64);
         Self { ticks: if ticks == 0 { 2 } else { ticks + 1 }, ms }
     }
@@ -246,7 +246,7 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// The number of ticks until a running call is first checked.
+    /// The number of timer ticks (half of the deadline) after which the host first samples a running call's CPU time.
     const fn first_check(self) -> u64 {
         self.ticks / 2
     }
@@ -286,7 +286,7 @@ impl Deadline {
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
-    /// The CPU time of the thread at the first check.
+    /// The thread's CPU time, sampled when half of the call's deadline had passed.
     since: Option<Duration>,
     checks: u32,
 }
@@ -300,7 +300,8 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // Half of the remaining time counts as busy, because ticks are coarse and arrive late on a busy machine.
+        // The thread counts as busy if it ran for half of the time between two checks. The margin is needed because
+        // timer ticks are coarse and arrive late on a loaded machine.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
@@ -315,7 +316,7 @@ pub(crate) fn shorten(text: String) -> String {
     text.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Checks that the end offsets `ends` split `values` into exactly `rows` rows.
+/// Checks that a plugin's output buffer splits into exactly `rows` values at the end offsets `ends`.
 pub(crate) fn check_shape(values: &[u8], ends: &[u32], rows: usize) -> Result<(), String> {
     if ends.len() != rows {
         return Err(format!("it gave {} rows for {rows}", ends.len()));

@@ -71,9 +71,10 @@ pub enum SandboxError {
     WrongWorld {
         /// The component's name or path.
         component: String,
-        /// The required interface.
+        /// The WIT interface that the component must export.
         expected: &'static str,
-        /// The actual exports, or a description of the type mismatch.
+        /// The interfaces that the component exports instead of the required one, or a description of the type
+        /// mismatch.
         found: String,
     },
     /// The plugin trapped, timed out, ran out of memory, or returned an invalid description.
@@ -123,7 +124,7 @@ pub enum SandboxError {
     /// The adapter rejected its config for a reason that has no variant of its own.
     #[error("the storage adapter {adapter} refused: {reason}")]
     Refused { adapter: String, reason: String },
-    /// The adapter requests values, but does not export the interface that receives them.
+    /// A storage adapter wants to intercept values, but does not export the WIT interface that receives them.
     #[error(
         "the storage adapter {adapter} asks for {sees} of all operations, but does not export {expected}. Build it as \
          a `value-adapter`, or let it ask for none"
@@ -132,10 +133,10 @@ pub enum SandboxError {
         adapter: String,
         /// The data that the adapter requested: values, or keys and values.
         sees: &'static str,
-        /// The missing interface.
+        /// The WIT interface that the adapter must export to intercept values.
         expected: &'static str,
     },
-    /// The adapter's plan is not valid.
+    /// A storage adapter returned invalid settings for the storage engine.
     #[error("the plan of the storage adapter {adapter} is not valid: {reason}")]
     BadPlan { adapter: String, reason: String },
 }

@@ -25,9 +25,10 @@ const WINDOW: Duration = Duration::from_secs(60);
 const SLOW_MAX: Duration = Duration::from_millis(250);
 /// The sliding window in which the CPU time of slow calls is added up.
 const SECOND: Duration = Duration::from_secs(1);
-/// A call with less CPU time is never slow. Many fast calls indicate a high write rate, not a slow plugin.
+/// A plugin call below this CPU time never counts as slow. Many fast calls indicate a high write rate, not a slow
+/// plugin.
 const SLOW: Duration = Duration::from_millis(1);
-/// One call resolves all conflicts of a commit, so the call may take [`SLOW`] for each group of this many conflicts.
+/// A resolver call handles a whole batch, so its threshold for being slow grows by [`SLOW`] per this many conflicts.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.

@@ -17,7 +17,7 @@ const OWN_PACKAGES: &str = "my-key-store:";
 /// The maximum length of a plugin's name or version, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// A component whose imports were audited.
+/// A compiled plugin component that was checked for forbidden imports.
 pub(crate) struct Loaded {
     pub(crate) component: Component,
     pub(crate) hash: blake3::Hash,

@@ -22,9 +22,9 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve
 const SETTLE: Interface = Interface("my-key-store:resolver/settle@0.1.1");
 /// The import through which a resolver reads values.
 pub(crate) const SIBLINGS: Interface = Interface("my-key-store:resolver/siblings@0.1.1");
-/// The `by-metadata` result that keeps all versions.
+/// The code that a resolver's `by-metadata` function returns to keep all versions of a conflict.
 const KEEP_ALL: u32 = 0xFFFF_FFFE;
-/// The `by-metadata` result that requests a `by-value` call.
+/// The code that a resolver's `by-metadata` function returns when it needs the values to decide a conflict.
 const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
 /// The maximum number of idle instances per built-in resolver. Each thread that resolves concurrently needs one.
 const WARM_MAX: usize = 8;
@@ -32,9 +32,9 @@ const WARM_MAX: usize = 8;
 /// When a resolver runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
-    /// On every replica, as soon as the replica has concurrent versions.
+    /// The resolver runs on every replica, as soon as the replica has concurrent versions.
     AtWrite,
-    /// When a client reads the key. The replicas keep the siblings.
+    /// The resolver runs when a client reads the key. The replicas keep the siblings.
     AtRead,
 }
 
@@ -47,7 +47,7 @@ pub enum Outcome {
     KeepSome(Vec<u32>),
     /// Keep all versions.
     KeepAll,
-    /// A new value, to be stored under the union of all dots.
+    /// Replace all versions with this merged value, which is stored under the union of their dots.
     Merged(Vec<u8>),
 }
 
@@ -68,9 +68,9 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// The deadline of a `by-value` call grows by one millisecond per this many bytes of values. The write rate is
-/// stricter, because the call blocks the only writer thread and not just one reader. A JSON merge in JavaScript uses a
-/// third of the time allowed at read.
+/// The deadline for resolving a conflict by value grows by one millisecond per this many bytes of values. Resolvers get
+/// less time during a write than during a read, because they block the only writer thread. A JSON merge in JavaScript
+/// uses a third of the time allowed during a read.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
@@ -253,7 +253,7 @@ impl Resolver {
 
     /// Resolves one conflict by its values, bypassing the call counters and the circuit breaker.
     pub(crate) fn dry_run_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
-        // Never use a warm instance: the values must not stay in the plugin's memory after the call.
+        // Never reuse a plugin instance here: user values must not stay in the plugin's memory after the call.
         let mut instance = self.instantiate()?;
         self.by_value_in(&mut instance, versions, values)
     }
@@ -348,7 +348,7 @@ impl Resolver {
         };
         let deadline = self.deadline.extended((values.bytes() / bytes_per_ms) as u64);
         deadline.start(store);
-        // Limit the output to the largest merged value, plus slack, plus the row indexes of `keep-some`.
+        // Limit the resolver's output to the largest allowed merged value, plus a list of version indexes, plus slack.
         store.set_hostcall_fuel(merged_bytes_max.saturating_add(SLACK_BYTES).saturating_add(rows * 16));
         store.data_mut().siblings = Some(Siblings::new(values));
         let verdict = settle.call_by_value(&mut *store, &siblings);
@@ -408,7 +408,8 @@ fn sibling(versions: &Columns, row: usize) -> settle::Sibling {
     }
 }
 
-/// Validates an untrusted `by-value` verdict: rows must exist and ascend, and a merged value must fit its limit.
+/// Validates an untrusted resolver's verdict: version indexes must exist and ascend, and a merged value must not be too
+/// large.
 fn outcome(verdict: settle::Verdict, rows: usize, merged_bytes_max: usize) -> Result<Outcome, ResolveError> {
     let there = |row: &u32| (*row as usize) < rows;
     match verdict {
@@ -446,7 +447,8 @@ fn batch(conflicts: &Columns) -> Batch<'_> {
     }
 }
 
-/// Validates untrusted `by-metadata` output: there is one result per conflict, and each row belongs to its conflict.
+/// Validates an untrusted resolver's output for a batch: one result per conflict, which may select only that conflict's
+/// versions.
 fn validate_answers(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Vec<Answer>, ResolveError> {
     if answers.len() != conflicts.len() {
         let (answers, conflicts) = (answers.len(), conflicts.len());

@@ -55,7 +55,7 @@ pub struct Sandbox {
     values_deadline: Deadline,
     resolvers_max: usize,
     cache_state: CacheState,
-    /// The built-in resolvers. The list is immutable, so the common call takes no lock.
+    /// The built-in resolvers. The list is immutable, so calling one of them takes no lock.
     builtin: Vec<Resolver>,
     installed: RwLock<BTreeMap<ResolverHash, Arc<Resolver>>>,
     data_type_bounds: data_type::Bounds,
@@ -217,7 +217,6 @@ impl Sandbox {
         }
     }
 
-    /// The resolvers that were installed.
     #[must_use]
     pub fn installed_resolvers(&self) -> Vec<ResolverHash> {
         self.installed.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()

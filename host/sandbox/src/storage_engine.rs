@@ -22,7 +22,7 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:storage-engine/e
 pub(crate) const FILES: Interface = Interface("my-key-store:storage-engine/files@0.1.0");
 /// The memory limit of one storage engine instance, in bytes.
 const MEMORY_BYTES: usize = 256 << 20;
-/// The maximum number of instances. Each open store, shadow engine and copy needs one.
+/// The maximum number of storage engine instances. Each open store needs one, including stores on trial and copies.
 const INSTANCES_MAX: u32 = 8;
 /// The deadline for `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
@@ -30,7 +30,8 @@ const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The size limit for the keys and values of one batch. The plugin briefly holds two copies of them in memory.
 const BATCH_BYTES_MAX: usize = 48 << 20;
-/// The size of a scan page and of a maintenance step. Both are small because they block all other calls.
+/// The bytes that a storage engine handles in one scan call and in one maintenance call. Both limits are small, because
+/// a call blocks all other calls.
 const PAGE_BYTES: u32 = 256 << 10;
 const SLICE_BYTES: u32 = 1 << 20;
 
@@ -270,7 +271,7 @@ impl PluginEngine for Running {
     }
 
     fn close_view(&mut self, view: u32) {
-        // If this call fails, the next call returns the error.
+        // Ignore a failure to close the snapshot: the next call of the storage engine returns the same error.
         drop(self.invoke(|Instance { store, exports }| exports.call_close_view(store, view)));
     }
 

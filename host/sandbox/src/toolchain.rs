@@ -111,7 +111,7 @@ fn debian_lacks() -> Vec<&'static str> {
 }
 
 impl Toolchain {
-    /// Whether the standard library has to be compiled too. Only then may projects share a target directory.
+    /// Whether plugin builds must compile the standard library too. Only then may projects share a target directory.
     #[must_use]
     pub fn builds_std(&self) -> bool {
         self.build_std

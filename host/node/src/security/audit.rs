@@ -36,7 +36,7 @@ pub(super) enum Event {
     Data,
 }
 
-/// The caller and the operation that a line is about.
+/// The caller and the operation that one line of the audit log describes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Source {
     pub(super) user: Option<String>,
@@ -54,7 +54,7 @@ pub(super) struct Line {
     pub(super) event: Event,
     #[serde(flatten)]
     pub(super) source: Source,
-    /// `OK`, or the reason of an error.
+    /// The result of the audited call: `OK`, or the error's reason code.
     pub(super) outcome: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_hash: Option<String>,
@@ -75,7 +75,7 @@ struct Record {
     node: u64,
     #[serde(flatten)]
     line: Line,
-    /// The number of repetitions that were suppressed before this line.
+    /// How many repetitions of this audit event the rate limit suppressed before this line.
     #[serde(skip_serializing_if = "Option::is_none")]
     suppressed: Option<u32>,
     /// The number of lines of any kind that were lost before this line.
@@ -89,7 +89,8 @@ fn rfc3339<S: serde::Serializer>(ms: &u64, serializer: S) -> Result<S::Ok, S::Er
 
 enum Job {
     Write(Box<Record>),
-    /// The audit thread drops this job, and with it the sender, after it has written all earlier lines.
+    /// Flushes the audit log. The audit thread signals completion by dropping the sender after writing all earlier
+    /// lines.
     Flush {
         _done: oneshot::Sender<()>,
     },
@@ -101,7 +102,7 @@ enum Target {
     File(file::Settings),
 }
 
-/// Counts the repetitions of a line within one minute.
+/// Counts how often an audit event has repeated within one minute.
 #[derive(Debug, Default)]
 struct Repeats {
     minute: u64,

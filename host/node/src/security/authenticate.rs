@@ -39,7 +39,7 @@ impl Caller {
             Some(Some(Authorization::Bearer(token))) => {
                 connection.security.signer.verify(&state, token).ok_or(Denial::Token)
             }
-            // A public route rejects nothing, so password guesses there would be missing from the audit log.
+            // Ignore passwords on public routes. Such routes reject no request, so wrong guesses would not be audited.
             Some(Some(Authorization::Basic { .. })) if rule == Rule::Public => Err(Denial::Missing),
             Some(Some(Authorization::Basic { user, password })) => {
                 Box::pin(caller.by_password(&state, user, &password)).await
@@ -62,7 +62,7 @@ impl Caller {
     }
 
     async fn by_password(&mut self, state: &State, user: String, password: &str) -> Result<Proof, Denial> {
-        // A proxy in front of a cluster without users may forward its own `Authorization` header.
+        // Skip password hashing if the cluster has no users. A proxy may forward its own `Authorization` header.
         if state.access.users.is_empty() {
             return Err(Denial::Password);
         }

@@ -22,7 +22,6 @@ pub const LOGIN_MS: u64 = 3_600_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     pub user: String,
-    /// Determines the caller's rights.
     pub credential: Credential,
     /// The expiry time in Unix milliseconds.
     pub expires_ms: Option<u64>,
@@ -65,7 +64,6 @@ impl<'a> Authorization<'a> {
     }
 }
 
-/// A new API token.
 pub(crate) struct NewToken {
     pub(crate) id: u64,
     pub(crate) hash: [u8; 32],
@@ -79,7 +77,7 @@ impl NewToken {
     }
 }
 
-/// The id of an API token, from the id as text or from the whole token.
+/// Parses an API token's id from either the bare hexadecimal id or the whole token.
 #[must_use]
 pub fn token_id(text: &str) -> Option<u64> {
     let id = text.strip_prefix("mks2.").and_then(|rest| rest.split('.').next()).unwrap_or(text);

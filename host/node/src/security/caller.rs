@@ -22,7 +22,7 @@ pub struct Caller {
     pub(super) claimed: Option<String>,
     /// Whether the user had a rate limit at the latest request.
     pub(super) is_limited: AtomicBool,
-    /// Descriptions of the entries that the caller has proposed, for the audit log.
+    /// Descriptions of the cluster changes that the caller has proposed, for the audit log.
     pub(super) proposed: Mutex<Vec<String>>,
 }
 
@@ -47,7 +47,7 @@ impl Caller {
         self.method.path
     }
 
-    /// The latest cluster state, for [`Self::permit`].
+    /// The latest cluster state, which holds the users and their rights.
     pub(crate) fn state(&self) -> Arc<State> {
         self.security().state()
     }

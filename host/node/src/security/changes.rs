@@ -12,8 +12,8 @@ use std::sync::Arc;
 const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
 
 impl Caller {
-    /// Checks the method's right again, and signs an entry with the user's name. `unproven` is the unauthenticated name
-    /// that the client sent.
+    /// Authorizes the caller again, and records the caller as the author of an epoch log entry. `unproven` is the
+    /// unauthenticated name that the client sent.
     pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
         let state = self.state();
         let author = self.permit(&state).author(unproven)?;
@@ -30,11 +30,11 @@ impl Caller {
     }
 }
 
-/// Writes its audit line when it is dropped, so a client can't avoid the audit log by cancelling its call.
+/// A guard that audits a cluster change when dropped, so a client can't avoid the audit log by cancelling its call.
 #[derive(Debug)]
 pub(crate) struct ChangeRecord {
     caller: Arc<Caller>,
-    /// `OK`, or the reason of the error.
+    /// The result of the audited call: `OK`, or the error's reason code.
     pub(crate) outcome: String,
 }
 

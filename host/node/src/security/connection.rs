@@ -22,7 +22,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an open connection checks whether its certificate is revoked. Each request checks that too.
 const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 
-/// The clients and nodes that connect without TLS. Each open connection holds a clone of its entry's `Arc`.
+/// The clients and nodes that recently connected without TLS. Each `Arc` counts one address's open connections.
 pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.
@@ -139,12 +139,12 @@ impl Security {
         Ok(stream)
     }
 
-    /// Arranges for the stream to close when the remote side's certificate is revoked. Returns that certificate.
+    /// Returns the remote side's certificate, and arranges for the connection to close if that certificate is revoked.
     fn end_at_revocation(self: &Arc<Self>, stream: &mut Stream) -> Option<Certificate> {
         let certificate = stream.certificate()?;
         let (security, key) = (Arc::clone(self), certificate.key);
         stream.end_when(async move {
-            // The initial delay lets a client with a revoked certificate receive the reason.
+            // Wait before the first revocation check, so that a client with a revoked certificate receives the error.
             sleep(REVOCATION_PERIOD).await;
             while !security.is_revoked(key) {
                 sleep(REVOCATION_PERIOD).await;

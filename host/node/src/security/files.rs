@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
 
-/// The content of `security.blocked_file`.
+/// The users, tokens and certificate keys that this node rejects, as listed in the file `security.blocked_file`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Blocked {
     users: BTreeSet<String>,
@@ -23,7 +23,7 @@ pub(super) struct Blocked {
 }
 
 impl Blocked {
-    /// A file that does not exist blocks nothing.
+    /// Reads the blocklist of users, tokens and certificate keys. A missing file counts as an empty list.
     pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
         let bytes = match std::fs::read(path) {
@@ -56,12 +56,12 @@ impl Blocked {
 type Loaded = [Option<Vec<u8>>; 3];
 
 impl Security {
-    /// Triggers a reload without waiting for the next period.
+    /// Reloads the TLS certificates and the blocklist without waiting for the next periodic check.
     pub(crate) fn reload_now(&self) {
         self.reload.notify_one();
     }
 
-    /// Reloads the files when they change, and logs each warning when it first appears.
+    /// Reloads the TLS certificates and the blocklist when they change, and logs each new security warning once.
     pub async fn watch_files(self: Arc<Self>) {
         let (mut loaded, mut logged) = (Loaded::default(), Vec::new());
         loop {
@@ -98,7 +98,7 @@ impl Security {
             Err(error) => problems.push(format!("the previous TLS certificate stays in use: {error}")),
         }
         let mut known = lock(&self.file_problems);
-        // A problem's text may contain the current time, so problems are logged only when their number changes.
+        // Log reload errors only when their count changes, because their text may contain the current time.
         if known.len() != problems.len() {
             problems.iter().for_each(|problem| tracing::warn!("{problem}"));
         }

@@ -7,22 +7,22 @@ use mks_logic::cluster::access::Right::{self, Observe, Operate, Plugins, Users};
 /// Which callers may use a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rule {
-    /// Every client, even without TLS, which the probes of load balancers often lack.
+    /// Any client may call the method, even without TLS, because health probes of load balancers often lack TLS.
     Public,
-    /// Every client that the port accepts.
+    /// Any client that meets the port's TLS requirement may call the method, without a credential.
     Login,
-    /// Every user.
+    /// Any authenticated user may call the method.
     User,
-    /// A user with a right on the keyspace. The handler checks the right after it has read the keyspace name.
+    /// The caller needs a right on the request's keyspace. The handler checks that right after parsing the request.
     Keyspace,
-    /// A user with this right.
+    /// The caller needs the given cluster-wide right.
     Cluster(Right),
-    /// No caller: the method is not listed.
+    /// The method has no access rule, so all calls are rejected while rights are enforced.
     Unlisted,
 }
 
 impl Rule {
-    /// `==`, for use at compile time.
+    /// Compares two access rules at compile time, where `==` is not available.
     const fn equals(self, other: Self) -> bool {
         match (self, other) {
             (Cluster(left), Cluster(right)) => left as u8 == right as u8,

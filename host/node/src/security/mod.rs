@@ -94,7 +94,7 @@ impl Security {
         }))
     }
 
-    /// Creates an instance without TLS and without an epoch log.
+    /// Creates the security state for a test, without TLS and without an epoch log.
     #[cfg(test)]
     pub(crate) fn of_test(node: u64) -> Arc<Self> {
         Self::open(NodeId(node), Settings::default(), &[7; 32].into()).expect("it reads no file")
@@ -110,7 +110,7 @@ impl Security {
         self.states.get().map_or_else(Arc::default, |states| Arc::clone(&states.borrow()))
     }
 
-    /// Whether the certificates of a key are revoked in the cluster, or blocked on this node.
+    /// Whether the certificates for a public key are revoked in the cluster, or blocked on this node.
     pub(crate) fn is_revoked(&self, key: KeyId) -> bool {
         self.state().access.revoked.contains(&key.0) || self.blocked.load().keys.contains(&key.0)
     }
@@ -121,7 +121,7 @@ impl Security {
     }
 }
 
-/// Secret random bytes.
+/// Returns cryptographically secure random bytes from the OS.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     rand::rngs::SysRng.try_fill_bytes(&mut bytes).expect("getrandom(2) does not fail on a system that has booted");

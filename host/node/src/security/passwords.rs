@@ -24,7 +24,7 @@ const FAILURES_KEPT_MS: u64 = 60_000;
 /// HTTP Basic sends the password with each request, so a correct password is cached for this long.
 const REMEMBERED_MS: u64 = 300_000;
 
-/// The digest of a user's name, and an address.
+/// The key by which password guesses are throttled: a hash of the user name, and the client's IP address.
 type Guesser = ([u8; 32], IpAddr);
 
 /// One login attempt.
@@ -129,8 +129,8 @@ fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> b
     is_known
 }
 
-/// Runs `work` on a blocking thread. The thread holds the permit, so a client can't free the permit by cancelling its
-/// call.
+/// Runs password hashing on a blocking thread. That thread holds the semaphore permit, so a client can't evade the
+/// concurrency limit by cancelling its call.
 async fn compute<T: Send + 'static>(
     permit: Turn,
     work: impl FnOnce() -> T + Send + 'static,

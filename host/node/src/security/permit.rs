@@ -36,7 +36,8 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// The cluster's access mode, or `On` if this node's settings or the method require it.
+    /// Whether rights are enforced: the cluster's setting, or `On` if this node's settings or the called method demand
+    /// it.
     mode: Mode,
     /// Whether the state's rights can be trusted. A joining node replays states from before users existed, so it trusts
     /// no state before its own join entry.
@@ -45,7 +46,7 @@ pub struct Permit<'a> {
 }
 
 impl Caller {
-    /// The caller's rights in [`Self::state`].
+    /// Looks up the caller's rights in the given cluster state.
     pub(crate) fn permit<'a>(&'a self, state: &'a State) -> Permit<'a> {
         let (node, policy) = (self.security().node, &self.security().settings.policy);
         let has_joined = state.members.contains_key(&node) || state.removed.contains_key(&node);
@@ -123,8 +124,8 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// The author's name for the history of the epoch log. The client's `unproven` name is used only while access
-    /// control is off.
+    /// The user name to record as the author of a cluster change. The unauthenticated name that the client sent
+    /// (`unproven`) is used only while access control is off.
     pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
         if self.enforces() {
             self.enter()?;
@@ -147,7 +148,7 @@ impl<'a> Permit<'a> {
 
     /// Checks a right according to the access mode. If `right` is `None`, a valid credential is enough.
     fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> Source) -> Result<(), Fault> {
-        // Observing works before the node has joined, so that an operator can see why it does not join.
+        // Allow status requests before the node has joined the cluster, so that an operator can see why joining fails.
         if self.enforces() || !matches!(right, None | Some(Right::Observe)) {
             self.check_known()?;
         }

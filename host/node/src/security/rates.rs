@@ -25,7 +25,7 @@ pub(super) struct Exceeded {
     pub(super) wait: Duration,
 }
 
-/// The tokens that a user has spent from the two buckets and that are not yet refilled.
+/// The tokens that a user has taken from the rate limiter's operation and byte buckets, and that are not yet refilled.
 #[derive(Debug)]
 struct Spent {
     operations: f64,

@@ -43,7 +43,8 @@ impl<K: Ord, V: Default> Recent<K, V> {
 }
 
 impl<V> Used<V> {
-    /// Whether the last use was within `span_ms` of `now_ms`. Also false if the clock was set back by more than that.
+    /// Whether the entry was last used within `span_ms` of `now_ms`, in either direction, since the clock can be set
+    /// back.
     pub(super) const fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) < span_ms
     }

@@ -85,7 +85,7 @@ impl Security {
             return None;
         }
         let serves_all = state.access.mode != Mode::On && settings.exposed.iter().any(|port| *port != Port::Peer);
-        // Before the cluster has formed, its mode may not be known here.
+        // Until the cluster has formed, this node may not know whether access control is on.
         let risk = match settings.plain_ports() {
             Some(ports) if serves_all => {
                 format!("other machines can reach {ports} without TLS, and every client can read and delete all data")
@@ -115,7 +115,7 @@ impl Security {
         })
     }
 
-    /// Requests that were served only because of trial mode.
+    /// Recent requests that lacked a right, but were served because access control is in trial mode (report only).
     pub(crate) fn trial_refusals(&self) -> Vec<TrialRefusal> {
         let (all, now_ms) = (lock(&self.would_refuse), wall_ms());
         let recent = all.iter().filter(|(_, used)| used.is_within(TRIAL_SHOWN_MS, now_ms));

@@ -55,9 +55,9 @@ pub struct Tls {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Only TLS. This is the default.
+    /// Accept only TLS connections. This is the default.
     Require,
-    /// TLS and plain text, during a changeover.
+    /// Accept both TLS and plain text, for use while a cluster migrates to TLS.
     Accept,
 }
 

@@ -24,7 +24,8 @@ pub enum Waiter {
         signer: TokenSigner,
         /// Tracks the memory of the responses that the client has not read.
         unread: Arc<Unread>,
-        /// The session's outbox. The session's window limits its length.
+        /// The queue of replies to a gRPC session's client. The session's limit on operations in flight bounds its
+        /// length.
         replies: mpsc::UnboundedSender<SessionReply>,
     },
 }
@@ -67,8 +68,8 @@ pub struct Call {
 pub struct RepairCall {
     /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the statistics from before the repair, once it has started. `demanded` is the number of pending
-    /// comparisons.
+    /// Receives the initial anti-entropy statistics when the repair starts. Their field `demanded` counts the pending
+    /// partition comparisons.
     pub started: oneshot::Sender<SyncStats>,
 }
 
@@ -77,7 +78,7 @@ pub struct RepairCall {
 pub struct ScrubCall {
     /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the statistics from before the scrub, once it has started. `demanded` is the number of partitions to
+    /// Receives the initial scrub statistics when the scrub starts. Their field `demanded` counts the partitions to
     /// check.
     pub started: oneshot::Sender<ScrubStats>,
 }

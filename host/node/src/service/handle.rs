@@ -70,7 +70,7 @@ pub struct Handle {
     pub site: Arc<Site>,
     /// Fetches the status reports of other nodes.
     pub reports: Arc<dyn Reports>,
-    /// `None` if no endpoint for traces is configured.
+    /// Exports tracing spans. `None` if no endpoint for traces is configured.
     pub tracer: Option<Tracer>,
     /// The name, hash and role of each built-in resolver and data type.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
@@ -129,7 +129,8 @@ impl Handle {
         OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners: n, hints: 0 }
     }
 
-    /// Queues a call for the event loop. The call's waiter gets exactly one reply, immediately if the queue is full.
+    /// Queues a client request for the event loop. The request gets exactly one reply, immediately if the queue is
+    /// full.
     pub fn submit(&self, call: Call) {
         // The event loop starts only after the cluster has formed, so a call that is queued earlier would get no reply.
         if let Some((joined, expected)) = self.state.load().forming() {
@@ -144,16 +145,16 @@ impl Handle {
         }
     }
 
-    /// Starts anti-entropy with every other owner, and returns the statistics described at [`RepairCall::started`].
-    /// Returns `None` if the operator queue is full or the node is stopping.
+    /// Starts anti-entropy with every other owner, and returns the initial statistics. Returns `None` if the queue of
+    /// operator requests is full or the node is stopping.
     pub async fn repair(&self, partition: Option<PartitionId>) -> Option<SyncStats> {
         let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Repair(RepairCall { partition, started })).ok()?;
         stats.await.ok()
     }
 
-    /// Starts a scrub of this node's records, and returns the statistics described at [`ScrubCall::started`]. Returns
-    /// `None` if the operator queue is full or the node is stopping.
+    /// Starts a scrub of this node's records, and returns the initial statistics. Returns `None` if the queue of
+    /// operator requests is full or the node is stopping.
     pub async fn scrub(&self, partition: Option<PartitionId>) -> Option<ScrubStats> {
         let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Scrub(ScrubCall { partition, started })).ok()?;

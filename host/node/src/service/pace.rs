@@ -35,7 +35,7 @@ impl Slots {
     }
 }
 
-/// The admission of one scan or watch. Dropping the slot releases it.
+/// A semaphore permit for one of the node's limited number of concurrent scans or watches. Released on drop.
 #[derive(Debug)]
 pub struct Slot {
     _taken: OwnedSemaphorePermit,
@@ -43,7 +43,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Completes the next time that a client is rejected because no slot is free.
+    /// Waits until the concurrency limit for scans or watches next rejects a client.
     pub(crate) async fn contended(&self) {
         self.refused.notified().await;
     }
@@ -57,22 +57,21 @@ impl StreamLimits {
         Arc::new(Self { slots, slots_max: limits.scans_max, watched, throttle: Throttle::new(rate) })
     }
 
-    /// Acquires a slot for a scan.
+    /// Admits a scan under the node's limit on concurrent scans.
     ///
     /// # Errors
-    /// The total number of slots, if all are taken.
+    /// Returns the limit if it is reached.
     pub fn enter(&self) -> Result<Slot, usize> {
         self.slots.take(1).ok_or(self.slots_max)
     }
 
-    /// Acquires a slot for a watch of `partitions` partitions. `None` if that would exceed the limit of watched
-    /// partitions.
+    /// Admits a watch of `partitions` partitions. `None` if that would exceed the node's limit on watched partitions.
     #[must_use]
     pub fn watch(&self, partitions: u32) -> Option<Slot> {
         self.watched.take(partitions)
     }
 
-    /// The throttle that all scans and all replays for watches share.
+    /// The read rate limiter that is shared by all scans, and by all watches that reread their keys to catch up.
     #[must_use]
     pub const fn throttle(&self) -> &Throttle {
         &self.throttle
@@ -83,12 +82,12 @@ impl StreamLimits {
 #[derive(Debug)]
 pub struct Throttle {
     rate: Option<u64>,
-    /// The time at which the bytes read so far are within the rate.
+    /// The time until which readers must pause so that the bytes already read do not exceed the rate limit.
     due: Mutex<Instant>,
 }
 
 impl Throttle {
-    /// A `rate` of `None` means unlimited.
+    /// Creates a rate limiter. A `rate` of `None` means unlimited.
     #[must_use]
     pub fn new(rate: Option<u64>) -> Self {
         Self { rate, due: Mutex::new(Instant::now()) }

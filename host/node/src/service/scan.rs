@@ -21,22 +21,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A chunk is complete when it reaches this number of keys, [`CHUNK_BYTES`] or [`CHUNK_TIME`].
+/// A message of a scan's response is sent when it reaches this number of keys, [`CHUNK_BYTES`] or [`CHUNK_TIME`].
 const CHUNK_KEYS: usize = 1_000;
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_TIME: Duration = Duration::from_millis(200);
-/// A page that would take a chunk beyond this size goes into the next chunk. gRPC clients reject messages above 4 MiB.
+/// Keys that would grow a scan's response message beyond this size go into the next message. gRPC clients reject
+/// messages above 4 MiB.
 const CHUNK_BYTES_MAX: usize = 2 << 20;
-/// How long a page is retried if the client has set no deadline.
+/// How long a scan retries a failed read if the client has set no deadline.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(30));
 
 /// A validated scan request.
 #[derive(Clone, Debug)]
 pub struct ScanPlan {
     pub keyspace: KeyspaceId,
-    /// The request for the first page.
+    /// The read request for the scan's first page of keys.
     pub request: Request,
-    /// The partitions to read, including the partition of the first page.
+    /// The partitions that the scan has to read, including the one in which it starts.
     pub partitions: Range<u32>,
     /// The scan ends after this number of keys.
     pub limit: u64,
@@ -49,13 +50,13 @@ pub struct ScanPlan {
 pub struct ScanChunk {
     /// The keys, in order.
     pub found: Vec<Listed>,
-    /// The number of keys. With `Show::Count`, `found` is empty and only this number is returned.
+    /// The number of keys in this message. If the client requested only a count, the keys themselves are omitted.
     pub count: u64,
     /// The token that continues the scan. Empty if the scan is complete.
     pub next: bytes::Bytes,
     /// The number of partitions that are not completely read.
     pub partitions_left: u32,
-    /// The memory reservation for `found`.
+    /// Counts this message's keys and values against the node's memory budget until the message is dropped.
     pub(crate) _reservation: Option<Reservation>,
 }
 
@@ -91,7 +92,7 @@ struct Scan {
 }
 
 impl Scan {
-    /// Waits for a memory reservation, then reads the next chunk.
+    /// Waits for space in the node's memory budget, then reads the keys for the scan's next response message.
     async fn next(&mut self) -> Result<ScanChunk, Fault> {
         let mut reservation = self.unread.reserve_page().await;
         let chunk = read_into(&mut reservation, self.read()).await?;
@@ -99,10 +100,10 @@ impl Scan {
         Ok(ScanChunk { _reservation: Some(reservation), ..chunk })
     }
 
-    /// Reads pages until a chunk is complete.
+    /// Reads pages of keys until they fill one message of the scan's response.
     ///
     /// # Errors
-    /// If a page can't be read despite retries. The error ends the scan.
+    /// Fails if a page can't be read despite retries. The error ends the scan.
     async fn read(&mut self) -> Result<ScanChunk, Fault> {
         let begun = Instant::now();
         let mut chunk = ScanChunk {

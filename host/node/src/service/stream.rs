@@ -20,9 +20,11 @@ use tokio_stream::wrappers::ReceiverStream;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream is closed if its client reads nothing for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// If a client has read nothing for this long, its stream is closed as soon as another client finds no free slot.
+/// A scan or watch whose client has read nothing for this long is closed when the concurrency limit rejects another
+/// client.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
-/// A read that takes longer than this is waiting for an owner, so it releases the memory reserved for its page.
+/// A read that takes longer than this is assumed to wait for a replica, and releases the memory reserved for its
+/// result.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The client of a stream.
@@ -34,11 +36,11 @@ pub(crate) struct Reader {
     pub(crate) stopping: Stopping,
 }
 
-/// The parts of a stream. An error is its last item.
+/// The response messages of a scan or watch. An error ends the stream.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
-/// Awaits the read of a page, and releases `reservation` if the read is slow. The caller then resizes the reservation
-/// to fit the page.
+/// Awaits a read, and releases the memory reserved for its result if the read is slow. The caller must then resize the
+/// reservation to fit the result.
 pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
@@ -51,9 +53,9 @@ pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Futur
 /// How long a failed read is retried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RetryLimit {
-    /// For this long after the first failure.
+    /// Retry for this long after the first failure.
     AfterFailure(Duration),
-    /// Until the client's deadline.
+    /// Retry until the client's deadline.
     Until(Instant),
 }
 
@@ -87,8 +89,8 @@ pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit:
     }
 }
 
-/// Delivers `parts` with backpressure: the next part is produced only while the client reads the previous one. A stream
-/// that is cut short always ends with an error, so that the client can't mistake it for complete.
+/// Streams response messages with backpressure: the next message is produced only while the client reads the previous
+/// one. A stream that is cut short always ends with an error, so that the client can't mistake it for complete.
 pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
     slot: Slot,
@@ -146,7 +148,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_stops_reading_loses_its_slot_and_gets_an_error() {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
-        // First the read timeout expires. Then another client requests the slot.
+        // Test both ways to lose a stream: the client's idle timeout expires, or another client needs the capacity.
         for times in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);

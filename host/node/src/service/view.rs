@@ -31,8 +31,8 @@ pub struct NodeView {
     pub incarnation: Incarnation,
     /// Whether this node has received another member's clock, or is the only member.
     pub hears_clocks: bool,
-    /// How far this node's clock is ahead of most other clocks (negative: behind). `None` if the offset is within the
-    /// limit. Otherwise the node coordinates no writes.
+    /// How far this node's clock is ahead of most other nodes' clocks (negative: behind). Set only if the offset
+    /// exceeds the limit, in which case this node coordinates no writes.
     pub clock_off_ms: Option<i64>,
     /// How far timestamps are ahead of this node's wall clock. This happens after clocks were set back.
     pub ahead_ms: u64,
@@ -60,7 +60,7 @@ pub struct ChangeView {
     pub id: u64,
     /// When this node first saw the change.
     pub since: Instant,
-    /// The number of partitions that still had to move at `since`.
+    /// The number of partitions that still had to move when this node first saw the ring change.
     pub left_then: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Serves one watch of a client: sends the polls of its [`Subscription`], and reserves memory for their pages.
+//! Serves one client's watch: long-polls the owners for changed keys, and reserves memory for the results.
 
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The deadline of a poll. An owner without changes answers after half of it.
+/// The deadline of a long poll for changed keys. An owner without changes answers after half of this time.
 const POLL_MS: u64 = 10_000;
-/// How long a poll is retried. After that the watch ends, so that its client tries another node.
+/// How long a watch retries a failed request for changes. The watch then ends, so that its client tries another node.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(10));
 
-/// One message for the client. It becomes a `WatchResponse` of kv.proto.
+/// One message of a watch stream. The client receives it as a `WatchResponse` of kv.proto.
 #[derive(Debug)]
 pub struct Notice {
     /// The partition of the changes.
@@ -37,11 +37,12 @@ pub struct Notice {
     pub signer: TokenSigner,
     /// The token that resumes the watch after this message. If empty, the previous token remains valid.
     pub token: Bytes,
-    /// Copied from [`Polled::reset`].
+    /// If true, the client must discard its keys of this partition, because all existing keys are sent again.
     pub reset: bool,
-    /// All cursors are live: see [`subscription::Notice::live`].
+    /// Whether the watch has caught up: the client has all requested keys, and every partition is polled for new
+    /// changes.
     pub live: bool,
-    /// The memory reservation for `changes`.
+    /// Counts this message's changes against the node's memory budget until the message is dropped.
     pub(crate) _reservation: Option<Reservation>,
 }
 
@@ -71,13 +72,14 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
-/// The index of a poll in [`Subscription::polls`], its result, and the memory reservation for its changes.
+/// A completed request for changes: its index in [`Subscription::polls`], its result, and the memory reserved for that
+/// result.
 type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
     handle: Arc<Handle>,
     subscription: Subscription,
-    /// Time zero of the subscription.
+    /// When the watch started. The times passed to the subscription are relative to this instant.
     began: Instant,
     running: FuturesUnordered<BoxFuture<'static, Answered>>,
     unread: Arc<Unread>,
@@ -86,7 +88,7 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
-        // The future outlives each loop iteration, so that the watch keeps its position in the queue for memory.
+        // Keep this future across loop iterations, so that the watch keeps its position in the queue for memory.
         let mut next_page = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
@@ -136,7 +138,7 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends the poll at index `at`. Only a poll that reads changes needs a `reservation`.
+    /// Sends the watch's request number `at` to an owner. Only a request that reads changes needs a memory reservation.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
@@ -156,7 +158,7 @@ impl Watch {
         }));
     }
 
-    /// Encodes the resume token of a notice, and adds the signer of its causal contexts.
+    /// Completes a watch message with its encoded resume token, and with the signer for its causal contexts.
     fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
         let cluster = self.handle.state.load().cluster;

@@ -171,7 +171,7 @@ fn at(name: &str) -> Addresses {
     Addresses { client: at(7001), peer: at(7002), http: at(7003) }
 }
 
-/// Three nodes that were all stopped.
+/// Forms a cluster of three nodes, and then stops all of them.
 async fn stopped() -> Cluster {
     let mut cluster = Cluster::new(3);
     for node in 1..=3 {
@@ -247,7 +247,7 @@ impl Wire for RecordingWire {
     }
 }
 
-/// Addresses may be reassigned. Without this check one node could vote as two.
+/// Addresses may be reassigned. A node that accepted Raft messages for its address's former owner could vote twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_refuses_raft_messages_for_the_former_owner_of_its_address() {
     let mut cluster = Cluster::new(3);

@@ -31,8 +31,8 @@ async fn every_node_can_propose_and_sees_its_own_entry_applied() {
     cluster.converged().await;
 }
 
-/// Raft resends the same entries after each heartbeat interval. If that cancelled the transfer, a large entry would
-/// never reach hundreds of nodes.
+/// Raft resends unacknowledged entries after each heartbeat interval. If a resend cancelled the transfer in progress, a
+/// large entry would never reach hundreds of nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_take_longer_than_a_heartbeat_arrive() {
     let cluster = three().await;
@@ -71,7 +71,7 @@ async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // A real node proposes `Left` after it has delivered its hints.
+    // The test proposes the `Left` entry, which a real leaving node proposes after it has delivered its hints.
     propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
     assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");
@@ -89,7 +89,8 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
     cluster.kill(2).await;
     cluster.kill(3).await;
     let refused = loop {
-        // The first proposal may still reach a leader that has not noticed yet: it ends as "not confirmed".
+        // The first proposal may time out instead of being refused, if the leader has not yet noticed its lost
+        // majority.
         match cluster.logs[&1].propose(create("lonely")).await {
             Err(ProposeError::Timeout) => {}
             other => break other,

@@ -169,13 +169,13 @@ impl Cluster {
         self.logs.iter().find_map(leads)
     }
 
-    /// Waits until the cluster has formed, all running nodes have the same state, and each node's current boot id is
-    /// admitted.
+    /// Waits until the cluster has formed, all running nodes have the same state, and the epoch log has registered each
+    /// node's latest start.
     pub(crate) async fn converged(&self) -> Arc<State> {
         self.converged_without(0).await
     }
 
-    /// Waits like [`Self::converged`], but ignores the node `other`.
+    /// Waits until the cluster has formed and all running nodes except `other` have the same state.
     pub(crate) async fn converged_without(&self, other: u64) -> Arc<State> {
         wait("all nodes hold the same formed state", || {
             let logs = || self.logs.iter().filter(|(id, _)| **id != other);

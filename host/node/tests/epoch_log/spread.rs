@@ -12,12 +12,12 @@ const QUIET: Duration = Duration::from_secs(10);
 const ENTRIES: u32 = 10;
 
 struct Stats {
-    /// The calls per second of an idle leader. `bytes` is their bytes per second.
+    /// The RPCs per second that an idle Raft leader sends. The next field is their size, in bytes per second.
     calls: f64,
     bytes: f64,
     /// The time until all nodes had applied each entry, the fastest first.
     took: Vec<Duration>,
-    /// The calls per entry. `bytes_each` is their bytes.
+    /// The RPCs needed to replicate one log entry. The next field is their total size in bytes.
     calls_each: f64,
     bytes_each: f64,
 }

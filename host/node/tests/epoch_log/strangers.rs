@@ -61,7 +61,7 @@ async fn a_directory_of_another_cluster_is_refused() {
     cluster.kill(1).await;
     let mut options = cluster.options(1);
     options.store = strayed;
-    // Without the check, the node would lead its old one-node cluster unnoticed, instead of joining this one.
+    // A data directory of another cluster must be refused, or the node would silently lead its old one-node cluster.
     let refused = cluster.start_with(11, options).await;
     assert!(matches!(refused, Err(StartError::OtherCluster { .. })), "{refused:?}");
     let mut options = cluster.options(4);

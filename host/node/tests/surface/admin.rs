@@ -358,7 +358,7 @@ fn warned(lines: &[String], word: &str) -> bool {
     lines.iter().any(|line| line.contains(word))
 }
 
-/// A node whose cluster a fourth node has joined. Gossip reports node 2 as alive and node 3 as down.
+/// Starts a fake node, and adds a fourth member to its cluster. Gossip reports node 2 as alive and node 3 as down.
 async fn with_a_newcomer() -> FakeNode {
     let node = FakeNode::start().await;
     let at = |port: u64| format!("10.0.0.4:{port}");

@@ -34,7 +34,8 @@ fn reason(status: &Status) -> (Code, String) {
     (status.code(), detail_of(status).map(|detail| detail.reason).unwrap_or_default())
 }
 
-/// The context that the event loop must receive for a key: the dots up to the counter `upto`.
+/// The causal context that the event loop is expected to receive for a key. It covers all dots up to the counter
+/// `upto`.
 fn decoded(partition_key: &'static str, upto: u64) -> Option<Context> {
     let key = mks_logic::model::id::Key {
         keyspace: KeyspaceId(3),

@@ -95,12 +95,12 @@ pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
 }
 
 impl FakeNode {
-    /// A node that is ready.
+    /// Starts a fake node that is ready to serve requests.
     pub(crate) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
 
-    /// A node that is ready, with a handle that `configure` has modified.
+    /// Starts a fake node that is ready to serve requests, after `configure` has adjusted its settings.
     pub(crate) async fn start_with(configure: impl FnOnce(&mut Handle)) -> Self {
         Self::with(state(), 1, true, configure).await
     }
@@ -110,7 +110,7 @@ impl FakeNode {
         Self::with(state(), 0, false, |_| ()).await
     }
 
-    /// A node that is still loading its digests.
+    /// Starts a fake node that is still loading its anti-entropy digests.
     pub(crate) async fn start_loading() -> Self {
         let node = Self::start_closed().await;
         open_store(&node.handle, u64::MAX);
@@ -299,7 +299,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Fakes a repair that finishes at once: two clean comparisons, and one repaired (two if no partition is given).
+/// Fakes the statistics of an anti-entropy run that finishes at once. Two comparisons find no difference, and one
+/// repairs records (two if no partition is given).
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };
@@ -308,7 +309,8 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView
     let _ = started.send(SyncStats { demanded: 2, ..before });
 }
 
-/// Fakes a scrub with one earlier fault that finds another damaged record, in the requested or the last partition.
+/// Fakes a scrub that finds one damaged record, in the requested partition or else the last one. The results also list
+/// one fault from before the scrub.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
     let fault = |partition, key, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
@@ -414,7 +416,7 @@ pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     (key.keyspace == KeyspaceId(3)).then(|| (5..=upto).map(dot).collect())
 }
 
-/// Injects the error that the key names, if any.
+/// Injects an error if the request's key is a special name, such as `timeout` or `lost`.
 fn fault(key: &Key) -> Result<(), OpError> {
     match &key.partition_key[..] {
         b"timeout" => Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
@@ -494,7 +496,7 @@ fn keyspace(name: &str, n: u8) -> Keyspace {
 /// A fake epoch log that applies each proposal at once.
 pub(crate) struct FakeLog {
     state: watch::Sender<Arc<State>>,
-    /// The copy of the state that a real node's event loop would publish.
+    /// The copy of the cluster state that request handlers read. On a real node, the event loop publishes this copy.
     shown: Arc<ArcSwap<State>>,
     /// The current leader. Without a leader, proposals fail.
     pub leader: Mutex<Option<NodeId>>,
@@ -505,7 +507,7 @@ impl FakeLog {
         Arc::new(Self { state: watch::channel(Arc::new(state)).0, shown, leader: Mutex::new(Some(NodeId(2))) })
     }
 
-    /// Changes the state without an entry.
+    /// Modifies the cluster state directly, without a log entry.
     pub(crate) fn edit(&self, edit: impl FnOnce(&mut State)) {
         self.state.send_modify(|state| edit(Arc::make_mut(state)));
         self.shown.store(self.state.borrow().clone());

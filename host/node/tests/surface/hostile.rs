@@ -166,7 +166,7 @@ async fn metadata_has_a_limit() {
 #[tokio::test]
 async fn a_deeply_nested_message_is_refused() {
     let node = FakeNode::start().await;
-    // Field 1 within field 1, a thousand times.
+    // Build a protobuf message that is nested a thousand levels deep.
     let mut nested = Vec::new();
     for _ in 0..1_000 {
         let mut outer = vec![0x0A];
@@ -207,7 +207,7 @@ async fn a_session_with_an_incompatible_schema_ends_with_an_error() {
 async fn fields_that_are_unknown_are_skipped() {
     let node = FakeNode::start().await;
     let mut bytes = PutRequest { key: key("k"), value: "v".into(), options: None }.encode_to_vec();
-    // Field 99, a string.
+    // Append a protobuf field that the node does not know: number 99, a string.
     bytes.extend_from_slice(&[0x9A, 0x06, 3, b'n', b'e', b'w']);
     let request = request(PUT).header("content-type", "application/grpc");
     let answer = send(&node, request.body(framed(bytes.leak())).unwrap()).await;
@@ -289,7 +289,7 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 
 #[tokio::test]
 async fn unread_responses_do_not_exhaust_the_memory() {
-    // The memory budget fits five of these values in total, and one for each connection.
+    // The 1 MiB response budget fits five values of 200 KiB in total, but only one per connection.
     let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();

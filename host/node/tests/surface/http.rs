@@ -85,7 +85,7 @@ async fn text_values_can_be_set_and_read_with_urls_and_forms() {
         ("/set?key=b&value=1", "", ""),
         ("/set", form, "key=b&value=1"),
         ("/set?key=b", "content-type: text/plain\r\n", "1"),
-        // What `curl --data` sends when the key is in the path.
+        // `curl --data` sends a raw value with the content type of a form.
         ("/set?key=b", form, "1"),
     ] {
         ask(&node, "GET", "/set?key=b&value=0").await;

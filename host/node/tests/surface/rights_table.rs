@@ -69,7 +69,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // The key is the first field of all other requests.
+        // A get request works for all remaining methods, because their requests also have the key as the first field.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };
@@ -77,7 +77,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
     !matches!(&*reason(&status), "FORBIDDEN" | "UNAUTHENTICATED")
 }
 
-/// Reads only the status: the answer of a watch does not end.
+/// Sends an HTTP request and reads only the status code, because the response body of a watch never ends.
 async fn http_status(node: &FakeNode, token: &str, verb: &str, path: &str) -> u16 {
     let query = match path {
         "/get" => "?key=k",

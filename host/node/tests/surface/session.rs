@@ -140,8 +140,8 @@ async fn malformed_operations_are_answered_in_line() {
     assert_eq!(node.seen().len(), 1);
 }
 
-/// The client sends more operations than the window, in one frame and in many. At most one window of them is in
-/// progress.
+/// The client exceeds the session's limit on operations in flight, in one message and in many. The node must never run
+/// more operations at once than the limit allows.
 #[tokio::test]
 async fn a_session_reads_no_further_than_its_window() {
     let node = FakeNode::start().await;
@@ -196,7 +196,7 @@ async fn two_results_are_sent_separately_if_together_they_exceed_the_client_limi
     until("both are held", || node.held() == 2).await;
     node.release();
     client.results(2).await;
-    // `release` replies to the last operation first.
+    // The fake node answers the delayed operations in reverse order.
     client.send([(3, get("held large")), (4, get("held small"))]).await;
     until("both are held again", || node.held() == 2).await;
     node.release();
@@ -214,7 +214,7 @@ async fn reads_above_the_memory_budget_are_refused_and_writes_are_not() {
     client.results(1).await;
     client.send([(1, get(HELD)), (2, get(HELD)), (3, get(HELD)), (4, put(HELD, vec![b'x'; 200 << 10]))]).await;
     until("all are held", || node.held() == 4).await;
-    // `release` replies to the last operation first.
+    // The fake node answers the delayed operations in reverse order.
     node.release();
     let short = |result: &SessionResult| {
         let (id, word) = word(result);

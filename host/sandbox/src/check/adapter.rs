@@ -11,7 +11,7 @@ const LONG_BYTES: usize = 1 << 20;
 const LONG_EACH: u64 = 64;
 /// The base-2 logarithm of the maximum size of an ordinary test value.
 const SIZE_BITS_MAX: u64 = 16;
-/// Shorter secrets are not searched for in the output, because they could appear there by chance.
+/// The check for leaked secrets skips secrets below this length, which could occur in an adapter's output by chance.
 const SECRET_BYTES_MIN: usize = 8;
 /// The number of values in a benchmark batch, and the size of each value.
 const BATCH: usize = 64;
@@ -48,7 +48,7 @@ pub fn adapter(
     Ok(passed)
 }
 
-/// Packs values as a commit does, and unpacks them as a scan does. At most one value is corrupted in between.
+/// Encodes values with a storage adapter and decodes them again. At most one encoded value is corrupted in between.
 fn try_values(
     adapter: &dyn Adapt,
     secrets: &[(String, Vec<u8>)],
@@ -70,7 +70,7 @@ fn try_values(
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();
-    // Reverse the order, so that each value has different neighbours than in the commit.
+    // Decode in reverse order, so that each value has different neighbours than when it was encoded.
     let order = || (0..kept.len()).rev();
     order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;
@@ -127,7 +127,7 @@ fn damaged(kept: &[&[u8]], at: usize, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Benchmarks an adapter for about `each` per kind of call. Uses `samples` as values if it is not empty.
+/// Benchmarks a storage adapter. Each kind of call runs for about the duration `each`. `samples` holds optional values.
 ///
 /// # Errors
 /// Fails if a plugin call fails.

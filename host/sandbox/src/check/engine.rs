@@ -14,7 +14,7 @@ const END: &[u8] = &[0xff; 16];
 const BATCH: usize = 100;
 const VALUE_BYTES: usize = 100;
 
-/// Searches for a history in which a storage engine breaks a law.
+/// Property-tests a storage engine: searches for a sequence of operations in which the engine violates its contract.
 ///
 /// # Errors
 /// The smallest counterexample that was found.
@@ -22,7 +22,7 @@ pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<B
     check_engine(&|disk| open(engine, disk).map(Tested).map_err(|error| error.to_string()), options)
 }
 
-/// Benchmarks a storage engine for about `each` per kind of call, on an in-memory disk.
+/// Benchmarks a storage engine on an in-memory disk. Each kind of call runs for about the duration `each`.
 ///
 /// # Errors
 /// Fails if a plugin call fails.
@@ -103,7 +103,7 @@ impl mks_laws::Engine for Tested {
     }
 }
 
-/// Adapts the simulated disk of the law checks to the `Files` interface.
+/// Adapts the simulated disk of the property tests to the file interface of storage engine plugins.
 struct OnDisk(Disk);
 
 fn file_error(error: DiskError) -> FileError {

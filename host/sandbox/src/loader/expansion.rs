@@ -16,7 +16,8 @@ use wasmparser::{
 /// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
 /// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// The cost of one instance of a nested component, in parts. This limits such instances to about 1,000.
+/// One instance of a nested component counts as this many items towards the size limit, which allows about 1,000
+/// instances.
 const INSTANCE_PARTS: u64 = 200;
 /// The maximum number of nested modules and components, at any depth. For each of them, the compiler keeps a list of
 /// all its predecessors.
@@ -68,7 +69,7 @@ fn check_parts(parts: u64) -> Result<()> {
 /// A type, a function or an instance.
 #[derive(Clone)]
 struct Item<'a> {
-    /// The size of the item after expansion.
+    /// The number of types, functions and instances in this item after the compiler has inlined everything.
     parts: u64,
     /// The nesting depth of the item.
     depth: usize,
@@ -234,12 +235,12 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // The import audit rejects module imports later, with a better message. The maximum cost here only prevents
-            // instantiating the module.
+            // Importing a module is forbidden, but a later check reports that with a better message. Give the module
+            // the maximum cost, so that any attempt to instantiate it exceeds the limit.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // The supplied argument may be larger than the declared type of the import.
+        // Count the argument supplied for an import, because it may be larger than the import's declared type.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -374,8 +375,8 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// The error for a module, component or value that is passed to another scope. This check could not track the cost of
-/// instantiating it there. No toolchain produces such plugins.
+/// The error for a component that passes a module, component or value to another scope. The size estimate can't track
+/// instantiations across scopes, and no toolchain produces such plugins.
 fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }

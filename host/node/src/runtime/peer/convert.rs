@@ -179,7 +179,7 @@ fn single_version(record: &Bytes) -> Result<(Version, Context), Malformed> {
     let record = Record::decode(record).map_err(|_| Malformed("a damaged version"))?;
     let (versions, superseded) = record.into_parts();
     let [version] = <[Version; 1]>::try_from(versions).map_err(|_| Malformed("not one version"))?;
-    // The coordinator allocates a version's dot in its local write, before it sends the version to a peer.
+    // A version from a peer always has a dot (its unique id), which the coordinator allocates before replicating.
     if version.dot.counter == 0 { Err(Malformed("a version without a dot")) } else { Ok((version, superseded)) }
 }
 
@@ -192,7 +192,7 @@ fn key_from_wire(key: Option<PeerKey>) -> Result<Key, Malformed> {
     Ok(Key { keyspace: KeyspaceId(keyspace), partition_key, sort_key })
 }
 
-/// The wire code of each refusal. The codes must not change between releases.
+/// The wire code of each reason for which a replica refuses a request. The codes must not change between releases.
 const REFUSALS: [(Refused, u32); 13] = [
     (Refused::NotOwner, 1),
     (Refused::UnknownKeyspace, 2),

@@ -38,7 +38,7 @@ impl PeerChannel {
         Ok(Self { client, trust, challenge: Arc::default() })
     }
 
-    /// Builds a request that carries the response to the peer's latest challenge.
+    /// Builds a gRPC request that is signed for the peer's latest authentication challenge.
     pub(super) fn signed<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         self.trust.sign(request.metadata_mut(), &self.challenge.load());
@@ -68,7 +68,7 @@ pub(super) fn reason(status: &Status) -> String {
     if status.code() == Code::Unimplemented {
         return "the port is not a peer port (listen.peer); it may be the port for clients".to_owned();
     }
-    // A status without a source came from the peer, and its message is the reason.
+    // A gRPC status without an underlying error came from the peer, so the status message explains the failure.
     let Some(mut error) = status.source() else { return status.message().to_owned() };
     while let Some(source) = error.source() {
         error = source;

@@ -174,7 +174,7 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             more: polled.more,
             replayed_bytes: polled.replayed_bytes,
         }),
-        // A batch is never forwarded, so no owner has such a reply.
+        // Batches are split before they are forwarded, so a forwarded request never gets a batch reply.
         Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
         Err(error) => WireReply::Error(ForwardedError { error: Some(wire_error(error)) }),
     };
@@ -228,7 +228,7 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // Older releases decode this error as an ordinary timeout.
+        // Encode "an earlier attempt may have written" as a flagged timeout, which older releases can decode too.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
@@ -315,7 +315,7 @@ fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {
     bytes.map(Context::from_bytes).transpose().map_err(|error| Malformed(error.to_string()))
 }
 
-/// The possible values of `what` in [`OpError::TooLarge`].
+/// The names of the request parts that a "too large" error ([`OpError::TooLarge`]) can report.
 const LIMITED_PARTS: [&str; 8] = [
     "the partition key",
     "the sort key",
@@ -327,12 +327,12 @@ const LIMITED_PARTS: [&str; 8] = [
     "the question",
 ];
 
-/// Maps a peer's string to the equal constant. Making the string itself `'static` would leak memory.
+/// Maps a request part's name, received from a peer, to the equal `'static` constant, to avoid leaking the string.
 fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// The index of each variant is its wire code.
+/// The output modes of range reads and scans. The index of each mode is its wire code.
 const SHOWS: [Show; 4] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count];
 
 fn wire_show(show: Show) -> u32 {

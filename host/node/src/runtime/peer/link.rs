@@ -33,7 +33,7 @@ const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// What every link of a node shares.
+/// The dependencies that all of a node's outgoing peer streams share.
 #[derive(Clone, Debug)]
 pub struct LinkParts {
     /// Signs this node's calls.
@@ -57,7 +57,7 @@ pub struct Link {
     task: JoinHandle<()>,
 }
 
-/// A message, and its span if it is traced.
+/// A message in a peer's outbox, with its tracing span if the message is traced.
 type Queued = (Message, Option<Parent>);
 
 /// The size of an outbox. It is tracked here because the channel itself is unbounded.
@@ -94,7 +94,7 @@ impl Link {
     pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
-            // Sending the message would break the stream for all other messages, and would do so again on every retry.
+            // An oversized message would break the peer stream for all other messages, again on every retry.
             tracing::warn!(
                 address = self.address,
                 bytes,
@@ -169,7 +169,7 @@ async fn stay_connected(
                 return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
             }
         };
-        // A streaming request can't be repeated, so a small unary call fetches the challenge first.
+        // A streaming request can't be repeated, so a small unary call first fetches the authentication challenge.
         let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
         match channel.call(status, |mut client, request| async move { client.control(request).await }).await {
             Ok(_) => {
@@ -264,7 +264,7 @@ mod tests {
     use mks_logic::protocol::message::Tag;
     use prost::Message as _;
 
-    /// A write with the longest keys.
+    /// Builds a replica write whose partition key and sort key have the maximum length.
     fn write(value_bytes: usize) -> Message {
         let part = Bytes::from(vec![b'k'; 16 << 10]);
         let key = Key { keyspace: KeyspaceId(u32::MAX), partition_key: part.clone(), sort_key: part };

@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Sends random bytes to `address`, and checks whether they arrive at `port`. Use this only before the port is served:
-/// it closes the pending connections, so other nodes have to reconnect.
+/// Sends random bytes to `address`, and checks whether they arrive at `port`. Call this only before the port is served,
+/// because the check closes pending connections, and other nodes then have to reconnect.
 pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
     matches!(tokio::time::timeout(WAIT, probe(port, address)).await, Ok(Ok(())))
 }

@@ -36,7 +36,7 @@ pub trait ControlPlane: Send + Sync + 'static {
 
 /// The largest piece of a plugin component in one response.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// A control call that takes longer is of no use to its caller.
+/// The timeout for answering another node's control call, such as a Raft request. A later answer would be useless.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct PeerService {
@@ -48,7 +48,7 @@ struct PeerService {
     stopping: Stopping,
 }
 
-/// Serves the peer port until the node stops. Frames are read only after `runs` shows that the event loop has started.
+/// Serves the peer port until the node stops. Frames from peers are read only after the event loop has started.
 pub async fn serve(
     listener: TcpListener,
     trust: Trust,
@@ -75,8 +75,8 @@ pub async fn serve(
         Ok(request)
     });
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
-    // No memory limit applies: members are few and authenticated, and rejecting a frame would break the member's
-    // stream.
+    // Frames from peers have no memory budget: members are few and authenticated, and rejecting a frame would break the
+    // sender's stream.
     let intake = BufferBudget::new(usize::MAX);
     serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
 }
@@ -99,7 +99,7 @@ impl Peer for PeerService {
         let (metrics, events, stopping) =
             (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
         let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
-        // The response stream carries no frames. It ends when this node stops reading, which notifies the caller.
+        // The response stream carries no data. Its end notifies the sending peer that this node has stopped reading.
         let ended = stream::once(async move {
             let taken = async {
                 // Until the event loop runs, frames stay with the sender. Otherwise they would pile up on this node.

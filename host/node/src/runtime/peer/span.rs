@@ -9,7 +9,7 @@ pub(super) fn span_to_wire(span: Span) -> wire::Span {
     wire::Span { keyspace: keyspace.0, partition: partition.0.into(), start, end, reverse }
 }
 
-/// The error names what is malformed.
+/// Decodes a key range from protobuf. The error describes the malformed field.
 pub(super) fn span_from_wire(span: Option<wire::Span>) -> Result<Span, &'static str> {
     let wire::Span { keyspace, partition, start, end, reverse } = span.ok_or("a page without its span")?;
     let partition = PartitionId(u16::try_from(partition).map_err(|_| "an impossible partition")?);

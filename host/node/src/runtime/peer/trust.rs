@@ -21,7 +21,7 @@ const FROM: &str = "mks-node";
 /// The header with the intended receiver, whose address another node may have taken over. The first release neither
 /// sends nor checks this header.
 const TO: &str = "mks-to";
-/// The header with the constant proof of the first release.
+/// The header in which the first release sends a constant MAC to prove that the caller has the cluster key.
 const PROOF: &str = "mks-proof";
 /// In a rejection, this header holds the connection's challenge. In a call, it holds the challenge that the caller
 /// responds to, and is empty at first.
@@ -32,13 +32,14 @@ const RESPONSE: &str = "mks-response";
 #[derive(Clone, Debug)]
 pub struct Trust {
     me: NodeId,
-    /// The only node that may accept the outgoing calls, if any.
+    /// The intended receiver of the signed calls. If set, every other node rejects the calls.
     pub(super) to: Option<NodeId>,
     keys: ClusterKeys,
     pub(super) security: Arc<Security>,
 }
 
-/// The response to a challenge. An empty challenge gives the constant proof of the first release.
+/// Computes the MAC that answers an authentication challenge. An empty challenge gives the first release's constant
+/// MAC.
 fn mac(key: &[u8; 32], from: NodeId, challenge: &str) -> Hash {
     blake3::Hasher::new_keyed(key).update(&from.0.to_be_bytes()).update(challenge.as_bytes()).finalize()
 }
@@ -53,7 +54,7 @@ fn put(metadata: &mut MetadataMap, name: &'static str, text: &str) {
     }
 }
 
-/// The challenge in a rejected call's status, if any. Such a call had no effect.
+/// Extracts the authentication challenge, if any, from a gRPC error. A call that was challenged had no effect.
 pub(super) fn challenge_of(status: &Status) -> Option<&str> {
     text(status.metadata(), CHALLENGE)
 }
@@ -70,7 +71,7 @@ impl Trust {
         Self::new(NodeId(node), &[7; 32].into(), Security::of_test(node))
     }
 
-    /// Returns a copy whose calls only `node` may accept.
+    /// Returns a signer that addresses its calls to `node`, so that every other node rejects them.
     #[must_use]
     pub fn to(&self, node: NodeId) -> Self {
         Self { to: Some(node), ..self.clone() }

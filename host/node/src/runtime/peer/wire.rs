@@ -28,7 +28,7 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, PeerChannel>>,
-    /// This node's peer port, until the node serves it.
+    /// This node's peer listener, held only until the server starts, to detect addresses that lead back to this node.
     own_port: Weak<TcpListener>,
 }
 
@@ -38,7 +38,7 @@ impl PeerWire {
         Self { trust, channels: Mutex::new(BTreeMap::new()), own_port: Weak::new() }
     }
 
-    /// Lets [`Wire::is_own`] recognize the addresses that lead to `own_port`.
+    /// Supplies this node's peer listener, so that [`Wire::is_own`] can detect addresses that lead back to this node.
     pub(crate) fn with_own_port(self, own_port: &Arc<TcpListener>) -> Self {
         Self { own_port: Arc::downgrade(own_port), ..self }
     }
@@ -146,7 +146,7 @@ mod tests {
     /// Keep-alive pings detect a dead peer in 5 seconds. Without them, the connection would stay open indefinitely.
     const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// A proposal may be retried only if it can't have arrived.
+    /// A Raft proposal may be retried only if the first attempt certainly did not reach the leader.
     #[tokio::test]
     async fn a_call_is_reported_as_unreachable_only_if_it_was_not_sent() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -168,7 +168,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unresponsive_connection_is_replaced() {
-        // As after a power cut: connections stay open, but no data arrives.
+        // Simulate a peer that has lost power: its connections stay open, but it sends no data.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = silent.local_addr().unwrap().to_string();
         let wire = PeerWire::new(Trust::of_test(1));

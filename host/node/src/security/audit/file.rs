@@ -14,7 +14,7 @@ pub(super) struct Settings {
 
 pub(super) struct Rotating {
     settings: Settings,
-    /// The open file and its inode.
+    /// The current audit log file, and its inode number to detect that another program has moved or deleted the file.
     open: Option<(File, u64)>,
 }
 

@@ -76,7 +76,8 @@ impl Caller {
         }
     }
 
-    /// Checks the right again before each part of a scan or a watch, and slows the stream to the user's rate limit.
+    /// Authorizes the caller again before each message of a scan or watch, and throttles the stream to the user's rate
+    /// limit.
     pub(crate) fn guard<T: Send + 'static>(
         self: Arc<Self>,
         (action, keyspace): (Action, KeyspaceId),
@@ -94,8 +95,8 @@ impl Caller {
         guarded.boxed()
     }
 
-    /// How long a stream must pause before it sends `items`. `None` means that it may send them, and their bytes were
-    /// charged.
+    /// How long a stream must pause to obey the user's rate limit. `None` means that `items` may be sent now, and were
+    /// counted towards the limit.
     fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
         let state = self.state();
         let permit = self.permit(&state);

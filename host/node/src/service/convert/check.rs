@@ -54,20 +54,22 @@ impl<'a> Checker<'a> {
         Self { timeout, ..self }
     }
 
-    /// Returns a checker for a request that will be checked again. Its checks do not count towards rate limits and are
-    /// not audited.
+    /// Returns a validator for a preliminary check of a request. That check is not audited and does not count towards
+    /// rate limits, because the request is checked again later.
     pub(crate) fn preview(self) -> Self {
         Self { is_preview: true, permit: self.permit.filter(|permit| permit.enforces()), ..self }
     }
 
-    /// Calls [`Permit::start`], which is the last step of every check.
+    /// Applies rate limits and auditing to a valid request. This is the last step of every validation.
     fn start(self, request: Request) -> Result<Request, Fault> {
         self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(&request.operation))?;
         Ok(request)
     }
 
+    /// Validates and authorizes a put.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was started.
+    /// Fails if the request is invalid or not permitted.
     pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Put, request.key)?;
         self.value_size(&request.value)?;
@@ -77,8 +79,10 @@ impl<'a> Checker<'a> {
         Ok(Request { context, ..request })
     }
 
+    /// Validates and authorizes a delete.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was started.
+    /// Fails if the request is invalid or not permitted.
     pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Delete, request.key)?;
         let options = request.options.unwrap_or_default();
@@ -90,15 +94,19 @@ impl<'a> Checker<'a> {
         Ok(Request { context, ..request })
     }
 
+    /// Validates and authorizes a get.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was started.
+    /// Fails if the request is invalid or not permitted.
     pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Get, request.key)?;
         self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
     }
 
+    /// Validates and authorizes a query of a CRDT value.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was started.
+    /// Fails if the request is invalid or not permitted.
     pub fn view(self, request: v1::ViewRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::View, request.key)?;
         size("the question", request.question.len(), self.limits.value_bytes_max)?;
@@ -106,8 +114,10 @@ impl<'a> Checker<'a> {
         self.read(operation, request.options.unwrap_or_default(), keyspace)
     }
 
+    /// Validates and authorizes an operation on a CRDT value.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was started.
+    /// Fails if the request is invalid or not permitted.
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
@@ -142,8 +152,10 @@ impl<'a> Checker<'a> {
         })
     }
 
+    /// Validates and authorizes a batch.
+    ///
     /// # Errors
-    /// If the batch or any item is invalid or not permitted. No item was started.
+    /// Rejects the whole batch if the batch or any item is invalid or not permitted.
     pub fn batch(self, request: v1::BatchRequest) -> Result<Request, Fault> {
         let (count, max) = (request.items.len(), self.limits.batch_items_max);
         if count == 0 {
@@ -173,8 +185,10 @@ impl<'a> Checker<'a> {
         self.write(Operation::Batch { items }, options, &keyspaces)
     }
 
+    /// Validates and authorizes one operation of a pipelined gRPC session.
+    ///
     /// # Errors
-    /// If the operation is invalid or not permitted. Nothing was started.
+    /// Fails if the operation is invalid or not permitted.
     pub fn session(self, operation: Option<session_operation::Operation>) -> Result<Request, Fault> {
         match operation {
             Some(session_operation::Operation::Put(request)) => self.put(request),
@@ -286,7 +300,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// The lifetime of a value. If `expires_ms` is set, this is the approximate time until then.
+    /// Returns a write's time to live. An absolute expiry time is converted into the approximate time that remains.
     fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
         let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
         if ttl_ms.is_some() {
@@ -340,7 +354,7 @@ fn quorum(what: &str, asked: u32, keyspace: &Keyspace) -> Result<u8, Fault> {
     }
 }
 
-/// In the protocol, zero means that `node_confirms` is unset.
+/// Validates the write option `node_confirms`. In the protocol, zero means that the option is unset.
 fn node_confirms(asked: u32, keyspace: &Keyspace) -> Result<Option<u8>, Fault> {
     if asked == 0 { Ok(None) } else { quorum("node_confirms", asked, keyspace).map(Some) }
 }

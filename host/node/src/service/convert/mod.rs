@@ -131,7 +131,7 @@ fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> Writ
     WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
-/// Builds the response from the versions of a key. If there are none, returns `context` unchanged as the error.
+/// Builds a get response from a key's versions. If the key has no version, the error holds the causal context token.
 fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
     let mut versions = versions.into_iter().map(|version| Version {
         value: version.value.unwrap_or_default(),

@@ -12,7 +12,7 @@ use mks_proto::v1::{DiagnoseResponse, Finding, NodeReport, Severity};
 use std::cmp::Reverse;
 use std::mem::take;
 
-/// This node's part of a diagnosis.
+/// Builds this node's status report, which a cluster-wide diagnosis merges with the reports of the other nodes.
 #[must_use]
 pub fn report(handle: &Handle) -> NodeReport {
     let store = handle.store_stats();

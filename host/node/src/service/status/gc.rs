@@ -8,8 +8,9 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The usual lag of tombstone GC, in periodic epochs. A member reports an epoch as drained two epochs later, or up to
-/// four after a restart. Epochs from configuration changes do not count, because many can begin within seconds.
+/// The usual lag of tombstone GC, in periodic epochs. A member reports an epoch's writes and hints as finished two
+/// epochs later, or up to four after a restart. Epochs from configuration changes do not count, because many can begin
+/// within seconds.
 const LAG_USUAL: u64 = 8;
 
 /// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
@@ -39,7 +40,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // A member can report an epoch as drained only two epochs later.
+    // A lag of two epochs is normal: a member can't report an epoch's writes and hints as finished any sooner.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -86,7 +87,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Why this node has not drained an epoch.
+/// Explains why this node can't yet report to tombstone GC that it has finished an epoch's writes and hints.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

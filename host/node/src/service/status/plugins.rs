@@ -7,7 +7,7 @@ use mks_logic::cluster::{Keyspace, Quarantine, State};
 use mks_logic::model::id::Key;
 use mks_logic::port::Role;
 
-/// The most disputed keys that get a warning.
+/// The maximum number of warnings about keys whose replicas still differ after repeated anti-entropy.
 const DISPUTED_MAX: usize = 3;
 const LIST: &str = "mks plugin list";
 

@@ -16,7 +16,7 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
     let reached: BTreeSet<_> = peers.map(|peer| peer.node).chain([handle.node]).collect();
     let log = handle.epoch_log.status();
-    // A leader keeps its role when its followers are gone.
+    // A Raft leader stays leader after it has lost its majority, so count the reachable voters too.
     let is_alone =
         is_ready && log.voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= log.voters.len();
     // A node that has not read its log yet knows no voters.

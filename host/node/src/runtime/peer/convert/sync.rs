@@ -108,7 +108,7 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
     }
 }
 
-/// The wire code of each age. The codes must not change between releases.
+/// The wire code of each range of epochs that an anti-entropy digest can cover. The codes must never change.
 const AGES: [(Age, u32); 4] = [(Age::Closed, 1), (Age::Previous, 2), (Age::Open, 3), (Age::Any, 4)];
 
 fn range_to_wire(range: Range) -> wire::SyncRange {

@@ -16,8 +16,10 @@ use std::ops::Range;
 const LIMIT_MAX: u32 = 1_000;
 
 impl Checker<'_> {
+    /// Validates and authorizes a range read.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was read.
+    /// Fails if the request is invalid or not permitted.
     pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
         let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
         let (key, keyspace) = self.key(OperationKind::Range, key)?;
@@ -40,8 +42,10 @@ impl Checker<'_> {
         self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)
     }
 
+    /// Validates and authorizes a scan of a keyspace.
+    ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was read.
+    /// Fails if the request is invalid or not permitted.
     pub fn scan(self, request: v1::ScanRequest) -> Result<ScanPlan, Fault> {
         let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
         let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
@@ -67,7 +71,8 @@ impl Checker<'_> {
         Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
-    /// The partitions of one segment. A `segments` of 0 is treated as 1.
+    /// Splits the partitions into `segments` shares for parallel reading, and returns share number `segment`. A count
+    /// of 0 is treated as 1.
     pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
         let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
         if segments > count || segment >= segments {
@@ -80,7 +85,7 @@ impl Checker<'_> {
         Ok(of(segment)..of(segment + 1))
     }
 
-    /// The part of `span` that remains after the page token `next`.
+    /// Returns the key range that remains to be read when a client resumes with the pagination token `next`.
     fn resume(self, (span, scans): (Span, bool), next: &Bytes) -> Result<Span, Fault> {
         if next.is_empty() {
             return Ok(span);

@@ -12,10 +12,10 @@ use mks_logic::protocol::watch::{Cursor, Poll};
 use mks_proto::v1::{self, Scope};
 
 impl Checker<'_> {
-    /// The first poll for each partition of a watch.
+    /// Validates and authorizes a watch, and returns the first request for changes of each watched partition.
     ///
     /// # Errors
-    /// If the request is invalid or not permitted. Nothing was read.
+    /// Fails if the request is invalid or not permitted.
     pub fn watch(self, request: v1::WatchRequest) -> Result<Vec<Poll>, Fault> {
         let v1::WatchRequest { key, scope, token, show, segment, segments, existing } = request;
         let show = show_of(show)?;
