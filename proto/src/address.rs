@@ -25,7 +25,7 @@ pub enum Host {
 impl fmt::Display for Host {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // Beside a port, an IPv6 address needs brackets.
+            // Brackets separate an IPv6 address from a port that may follow.
             Self::Ip(IpAddr::V6(ip)) => write!(f, "[{ip}]"),
             Self::Ip(IpAddr::V4(ip)) => ip.fmt(f),
             Self::Name(name) => f.write_str(name),

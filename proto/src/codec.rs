@@ -13,15 +13,16 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic::{Code, Status};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
-/// The maximum number of session operations and batch items in one message, counted together.
+/// The limit on the operations in one gRPC message. Operations of a `Kv.Session` stream and items of batches both
+/// count.
 pub const ITEMS_MAX: usize = 65_536;
 
-/// The path of field numbers to the items, outermost first: `SessionRequest.operations`, `SessionOperation.batch` and
-/// `BatchRequest.items`.
+/// The protobuf field numbers that lead to the batch items in a stream message, outermost first:
+/// `SessionRequest.operations`, `SessionOperation.batch` and `BatchRequest.items`.
 const SESSION_ITEMS: [usize; 3] = [1, 5, 1];
 const BATCH_ITEMS: [usize; 1] = [1];
 
-/// The codec of the generated services and clients.
+/// The protobuf codec of the generated gRPC services and clients. It rejects messages with too many batch items.
 #[derive(Debug)]
 pub struct BoundedCodec<T, U>(PhantomData<(T, U)>);
 
@@ -93,7 +94,8 @@ fn count(mut message: &[u8], path: &[usize]) -> usize {
             1 => Ok(8),
             2 => decode_length_delimiter(&mut message),
             5 => Ok(4),
-            // A group or an invalid wire type. No `.proto` file uses groups, and items could hide behind one.
+            // Reject protobuf groups and invalid wire types. No `.proto` file uses groups, and a group could hide batch
+            // items from this count.
             _ => return usize::MAX,
         };
         let Some(field) = length.ok().and_then(|length| message.get(..length)) else { break };

@@ -4,7 +4,7 @@
 //! code. It adds what protobuf can't express: the transport of error details, a limit on the items in a message, and
 //! the text forms of addresses, times and causal contexts.
 
-/// Package `mks.v1`.
+/// The code that is generated from the protobuf package `mks.v1`.
 pub mod v1 {
     tonic::include_proto!("mks.v1");
 }
@@ -25,5 +25,5 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The paths of all methods of the public services, such as `/mks.v1.Kv/Put`.
 pub const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_paths.rs"));
 
-/// The value of `ReadOptions.session` that starts a new session.
+/// The session token that a client sends in `ReadOptions.session` to start a new read-your-writes session.
 pub const NEW_SESSION: &[u8] = &[1];

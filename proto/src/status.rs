@@ -9,12 +9,12 @@ use prost_types::Any;
 use tonic::{Code, Status};
 use tonic_types::Status as RpcStatus;
 
-/// The maximum size of a status in headers, message and details together. Many clients reject headers above 8 KiB, and
-/// then report none of the status.
+/// The size limit of a gRPC error (its message plus its details), which travels in HTTP/2 headers. Many clients reject
+/// headers above 8 KiB, and then lose the whole error.
 pub const STATUS_BYTES_MAX: usize = 4 << 10;
-/// Longest context that fits into the details of a status.
+/// The size of the largest causal context that is guaranteed to fit into the details of a gRPC error.
 pub const CONTEXT_BYTES_MAX: usize = 2 << 10;
-/// The length to which the plain status message is truncated if the message and the details do not both fit.
+/// The length to which the message of a gRPC error is truncated if the error would exceed its size limit.
 const MESSAGE_BYTES_MAX: usize = 256;
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
@@ -45,7 +45,7 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
     Status::with_details(Code::from_i32(code), message.clone(), encode(&message, &rest).into())
 }
 
-/// Bytes of the headers `grpc-message` (percent-encoded) and `grpc-status-details-bin` (base64).
+/// The encoded size of the headers `grpc-message` (percent-encoded) and `grpc-status-details-bin` (base64).
 fn header_bytes(message: &str, details: &[u8]) -> usize {
     let plain = |byte: u8| byte.is_ascii_graphic() && !b"\"#%<>`?{}".contains(&byte);
     let message: usize = message.bytes().map(|byte| if plain(byte) { 1 } else { 3 }).sum();

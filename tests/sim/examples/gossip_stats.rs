@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 const SECOND: u64 = 1_000_000;
-/// The time for all nodes to discover each other.
+/// The time that nodes get to discover each other before the measurement starts.
 const WARM_UP: u64 = 20 * SECOND;
 const MEASURED: u64 = 30 * SECOND;
 /// All nodes must detect a crash within this time.
@@ -32,7 +32,7 @@ const KNOWN_WITHIN: u64 = 15 * SECOND;
 /// The maximum ratio of the traffic per node in a large cluster to that in the smallest cluster.
 const GROWTH_MAX: f64 = 1.5;
 
-/// A seeded random number generator (SplitMix64), which makes the table reproducible.
+/// A seeded random number generator (SplitMix64), which makes the measurements reproducible.
 struct Rng(u64);
 
 impl Rng {
@@ -54,10 +54,9 @@ enum Event {
 struct TestCluster {
     now: u64,
     roster: BTreeMap<NodeId, Member>,
-    /// The nodes that have started.
     nodes: BTreeMap<NodeId, Membership>,
     dead: Option<NodeId>,
-    /// Each event with its time, and a sequence number that breaks ties.
+    /// The queue of scheduled events, each with its time and a sequence number that breaks ties.
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     scheduled: u64,
     /// The time of each node's next tick.
@@ -107,7 +106,7 @@ impl TestCluster {
         self.events.push(Reverse((at, self.scheduled, event)));
     }
 
-    /// Calls a node, and then schedules its next tick and the datagrams that it sends.
+    /// Runs `call` on a node's gossip state. Then schedules the node's next timer tick and the datagrams that it sent.
     fn with(&mut self, id: NodeId, call: impl FnOnce(&mut Membership, Now, &mut Vec<(NodeId, Bytes)>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let mut out = Vec::new();

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 const COPIES: u8 = 3;
 
-/// A seeded random number generator (SplitMix64), which makes the table reproducible.
+/// A seeded random number generator (SplitMix64), which makes the measurements reproducible.
 struct Rng(u64);
 
 impl Rng {
@@ -77,7 +77,8 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// The number of moved partition replicas, relative to the minimum for the new loads.
+/// The number of partition replicas that move between two rings, divided by the fewest moves that would give each node
+/// its new number of replicas.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));
@@ -89,13 +90,13 @@ fn measure(nodes: u64, bits: u8, mixed: bool, worst: &mut Worst) {
     let mut solver = Solver { bits, worst };
     let ring = solver.solve(&all, None);
     if !mixed {
-        // Loads are integers, so round the fair share up before comparing.
+        // A node owns a whole number of partition replicas, so round its fair share up before comparing.
         let share = (u64::from(ring.width()) << bits).div_ceil(nodes);
         let busiest = loads(&ring, &all).into_iter().max().unwrap_or(0);
         solver.worst.imbalance = solver.worst.imbalance.max(busiest as f64 / share as f64);
     }
     if nodes > 3 {
-        // Never remove one of the first three nodes, which guarantee three zones.
+        // Never remove one of the first three nodes: each is in a different zone, so three zones always remain.
         let mut fewer = all.clone();
         fewer.remove(3 + (nodes as usize - 3) / 2);
         let without = solver.solve(&fewer, Some(&ring));
@@ -117,7 +118,8 @@ fn main() {
         for bits in [8, 11, 14] {
             for mixed in [false, true] {
                 let mut worst = Worst::default();
-                // Random zones need at least three nodes to spread the owners.
+                // Skip clusters of fewer than three nodes if zones are random, because the replicas could not span
+                // three zones.
                 for nodes in counts.clone().filter(|nodes| !mixed || *nodes >= 3) {
                     measure(nodes, bits, mixed, &mut worst);
                 }

@@ -12,9 +12,9 @@ use mks_logic::model::id::NodeId;
 
 /// Share of runs with changes of users, roles and tokens.
 const ACCESS_PERCENT: u64 = 8;
-/// The number of changes that are proposed at the same moment.
+/// The number of changes to users, roles and tokens that simulated administrators propose concurrently.
 const CHANGES: usize = 8;
-/// Few names, so that names are often removed and reused.
+/// The simulation uses only two user names, so that a name is often removed and reused.
 pub(crate) const USERS: [&str; 2] = ["first", "second"];
 const ROLES: [&str; 2] = ["one", "other"];
 const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
@@ -22,7 +22,7 @@ const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
 pub(crate) const IDS: u64 = 2;
 
 impl Plan {
-    /// Adds the administrators to some seeds.
+    /// Enables random changes of users, roles and tokens in some simulation runs.
     pub(crate) fn access(mut self) -> Self {
         if Rng::new(self.seed, part::ACCESS).chance(ACCESS_PERCENT) {
             self.faults = self.faults.with(Fault::Access);
@@ -56,7 +56,7 @@ fn draw_change(rng: &mut Rng) -> AccessChange {
 }
 
 impl World {
-    /// Proposes some changes. Their authors may lack the right to make them.
+    /// Proposes random changes of users, roles and tokens. Some come from users who lack the right to make them.
     pub(crate) fn administer(&mut self, number: u64) {
         let mut rng = Rng::new(number, part::ACCESS);
         for _ in 0..CHANGES {

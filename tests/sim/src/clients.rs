@@ -21,32 +21,32 @@ use std::collections::BTreeMap;
 
 /// The deadlines that clients choose from. `None` selects the node's default.
 const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
-/// The deadlines in runs with short epochs. An unfinished write prevents its epoch from closing.
+/// The request deadlines in runs with short epochs. They are short, because an unfinished write holds up tombstone GC.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
 
 /// A request that waits for its reply.
 #[derive(Clone, Debug)]
 pub struct PendingRequest {
-    /// `None` for a request that the simulator itself sends as a check.
+    /// The index of the client that sent the request, or `None` if the simulator itself sent it as a check.
     pub client: Option<usize>,
     pub request: Request,
     /// The node that received the request.
     pub node: NodeId,
-    /// The boot id of the process that received the request.
+    /// Identifies the process that received the request: the id changes each time the node restarts.
     pub boot_id: u128,
-    /// When this attempt was sent, in true time.
+    /// When the client last sent the request, on the simulator's global clock.
     pub sent_us: u64,
-    /// When this attempt was sent, on the node's monotonic clock.
+    /// When the client last sent the request, on the receiving node's monotonic clock.
     pub sent_mono_us: u64,
-    /// The indexes of the request's events in the history, one for each key.
+    /// The positions of this request in the recorded operation history, one for each key of the request.
     pub events: Vec<usize>,
-    /// According to its own state, the node coordinates the request and does not forward it.
+    /// Whether the receiving node can deduplicate a retry of this request, according to that node's cluster state.
     pub coordinates: bool,
 }
 
 impl PendingRequest {
-    /// Splits a reply into one reply for each event, with the event's index in the history. Omits the keys that a range
-    /// read leaves for its next page.
+    /// Splits a reply into one reply per key, each with the position of its operation in the recorded history. Omits
+    /// the keys that a paginated range read has not reached yet.
     #[must_use]
     pub fn answers(&self, reply: &Reply, sim: &SimState) -> Vec<(usize, Reply)> {
         match &self.request.operation {
@@ -60,7 +60,7 @@ impl PendingRequest {
 #[derive(Debug)]
 pub struct Clients {
     rng: Rng,
-    /// Decides which writes are sloppy.
+    /// Randomly decides which writes request a sloppy quorum.
     sloppy: Rng,
     /// Decides which reads become range reads or scans.
     pages: Rng,
@@ -70,7 +70,8 @@ pub struct Clients {
     typed: bool,
     /// The request that each client will retry because its outcome is unknown.
     to_retry: Vec<Option<PendingRequest>>,
-    /// What each client has seen of each key. The last element is for the simulator's own requests.
+    /// The values and the causal context that each client last saw, by key. The last element is for the simulator's own
+    /// requests.
     known: Vec<BTreeMap<usize, Known>>,
     open: BTreeMap<Ticket, PendingRequest>,
     tickets: u64,
@@ -109,7 +110,7 @@ impl Clients {
         self.rng.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
     }
 
-    /// Excludes skipped time from the latency of the pending requests.
+    /// Called when the simulator jumps ahead in time, so that the jump does not count as latency of pending requests.
     pub(crate) fn skip_time(&mut self, by_us: u64) {
         self.open.values_mut().for_each(|pending| pending.sent_mono_us += by_us);
     }
@@ -153,7 +154,7 @@ impl Clients {
             Generator { rng: &mut self.rng, keys: &sim.keys, serial: &mut self.serial, known, delete_once };
         let Generated { operation, context, observed } = sim.plan.workload.generate(&mut generator);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // Node 1 may be an epoch behind.
+        // Send deletes through node 1, which this kind of run keeps up to one epoch behind the other nodes.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -175,14 +176,14 @@ impl Clients {
         Some((node, ticket, request))
     }
 
-    /// Turns some reads into a range read or scan near their key. Returns other requests unchanged.
+    /// Randomly replaces a get with a range read or scan near its key. Returns other requests unchanged.
     fn page_of(&mut self, request: Request, node: NodeId, sim: &SimState) -> Request {
         let lists = sim.plan.lists && sim.machine(node).level > 0 && request.operation.reads();
         let listing = request.operation.key().filter(|_| lists).and_then(|key| lists::generate(&mut self.pages, key));
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
 
-    /// Picks the quorum of a request. 10 % of requests set a quorum, which is at least that of the keyspace.
+    /// Picks the R or W of a request. 10 % of requests set one explicitly, never below the keyspace's default.
     fn quorum(&mut self, plan: &Plan, writes: bool) -> Option<u8> {
         let (n, r, w) = plan.quorums;
         let least = if writes { w } else { r };
@@ -196,8 +197,8 @@ impl Clients {
         }
     }
 
-    /// Registers a request that is about to be sent, and adds its events to the history. `observed` has the values that
-    /// the writer of each part has seen.
+    /// Registers a request that is about to be sent, and adds it to the operation history. For each written key,
+    /// `observed` has the values that the client had seen.
     pub fn register(
         &mut self,
         client: Option<usize>,
@@ -219,7 +220,7 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates })
     }
 
-    /// What the simulator's own requests have seen of the key with index `at`.
+    /// The values and the causal context that the simulator's own check requests last saw for the key with index `at`.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -231,7 +232,7 @@ impl Clients {
             (Action::Read(shown), Ok(Answer::Found { context: Some(context), .. })) => {
                 Known { context: Some(context.clone()), observed: shown.iter().filter_map(|value| *value).collect() }
             }
-            // The client may later remove these elements from the set.
+            // Remember the elements that a read of a set CRDT returned, so that the client can remove them later.
             (Action::Read(shown), Ok(Answer::Viewed { .. })) => {
                 Known { context: None, observed: shown.iter().filter_map(|value| *value).collect() }
             }
@@ -255,14 +256,14 @@ impl Clients {
         Ticket(self.tickets)
     }
 
-    /// Returns an unused value for one of the simulator's own writes.
+    /// Returns a value that no client has written yet, for a write that the simulator itself sends as a check.
     pub fn value(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
-    /// Records a reply in the history, and returns its request. Returns `None` if no request with this ticket is
-    /// pending.
+    /// Records a reply in the operation history, and returns the request that it answers. Returns `None` if that
+    /// request is not pending.
     pub fn replied(&mut self, ticket: Ticket, reply: &Reply, sim: &mut SimState) -> Option<PendingRequest> {
         let pending = self.open.remove(&ticket)?;
         let mut all_good = true;
@@ -292,7 +293,7 @@ impl Clients {
         lost.into_iter().filter_map(|pending| pending.client).collect()
     }
 
-    /// Whether the request with this ticket still waits for its reply.
+    /// Whether a request still waits for its reply.
     #[must_use]
     pub fn waits(&self, ticket: Ticket) -> bool {
         self.open.contains_key(&ticket)
@@ -305,7 +306,7 @@ impl Clients {
     }
 }
 
-/// Returns the context to send. Only a deliberate bug changes the context.
+/// Returns the causal context that the simulated client sends. An injected bug may corrupt it.
 fn context_to_send(context: Context, plan: &Plan) -> Context {
     if plan.mutation != Some(Mutation::PlainMaximum) {
         return context;
@@ -342,8 +343,8 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // A sloppy write counts as unacknowledged: quorum reads may miss it until its hints are delivered. Its
-        // timestamp is also not ordered with other writes.
+        // The history records a write that counted hints towards W as unacknowledged: quorum reads may miss the write
+        // until the hints are delivered. Its timestamp is also not ordered with other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -354,33 +355,34 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
     }
 }
 
-/// Whether a retry on this machine is deduplicated. Only the coordinating owner knows a request id, and a non-owner may
-/// forward a retry to a different owner. Batches are excluded, because a restarted owner would write their acknowledged
-/// items again.
+/// Whether this node deduplicates a retry of the request. Only the owner that coordinated a write knows its request id,
+/// and a non-owner may forward a retry to a different owner. Batches are excluded, because a restarted owner would
+/// write their acknowledged items again.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
         Operation::Put { key, .. } | Operation::Delete { key } => {
             state.holds(machine.id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace))
         }
-        // A non-owner forwards the operation to the owner that knows its request id.
+        // Any node can take the retry of a CRDT operation: a non-owner forwards it to the owner that knows its request
+        // id.
         Operation::Apply { .. } => true,
         _ => false,
     }
 }
 
-/// Decodes the number in a value. Returns 0, which no client writes, if the value is malformed.
+/// Decodes a test value, which is a 64-bit number. Returns 0, which no client writes, if the value is malformed.
 #[must_use]
 pub fn number(value: &[u8]) -> u64 {
     value.try_into().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// Decodes the numbers in a merged value.
+/// Decodes a value that was merged from several test values, each a 64-bit number.
 pub fn numbers(value: &[u8]) -> impl Iterator<Item = u64> + '_ {
     value.chunks(8).map(number)
 }
 
-/// The number that a data type operation adds, or `None` if the operation removes an element.
+/// The number that a CRDT operation adds to a counter or set, or `None` if the operation removes an element.
 fn added(operation: &[u8]) -> Option<u64> {
     match operation.split_first() {
         Some((b'-', rest)) if rest.len() == 8 => None,
@@ -400,12 +402,13 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // These requests name no single keys. `lists::parts` finds the keys of a range read or scan.
+        // Range reads, scans and watches name no single key. `lists::parts` finds the keys that a range read or scan
+        // covers.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
     }
 }
 
-/// Splits a reply into one reply for each part of the request.
+/// Splits a reply into one reply for each key of the request.
 fn replies(request: &Request, reply: &Reply) -> Vec<Reply> {
     match reply {
         Ok(Answer::Batch { replies }) => replies.clone(),

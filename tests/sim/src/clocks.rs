@@ -1,7 +1,8 @@
-//! Simulates the clocks that frames carry, and wall clocks that are hours or days ahead until they are corrected.
+//! Simulates the clock readings that nodes attach to their messages, and wall clocks that are hours or days ahead until
+//! they are corrected.
 //!
-//! One, most or all machines can be ahead. In production this happens if hardware clocks show local time and NTP starts
-//! after the store.
+//! One, most or all nodes can be ahead. In production this happens if hardware clocks show local time and NTP starts
+//! after the database.
 
 use crate::fault::Fault;
 use crate::inject::FaultEnd;
@@ -15,7 +16,7 @@ use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 
 const HOUR_MS: u64 = 3_600_000;
-/// The offsets of clocks that are ahead. Nodes adopt each other's clocks up to one day ahead.
+/// How far ahead a faulty wall clock can be. Nodes adopt a peer's clock only if it is at most one day ahead.
 const AHEAD_MS: [u64; 4] = [HOUR_MS, 2 * HOUR_MS, 14 * HOUR_MS, 400 * 24 * HOUR_MS];
 
 /// Share of runs in which clocks are set back by hours or days.
@@ -24,7 +25,7 @@ const SET_BACK_PERCENT: u64 = 12;
 const RESTART_PERCENT: u64 = 8;
 
 impl Plan {
-    /// Enables clocks that are far ahead, or restarts of the whole cluster, in some seeds.
+    /// Enables two faults in some simulation runs: wall clocks that are far ahead, and restarts of the whole cluster.
     pub(crate) fn set_back(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::SET_BACK);
         let (set_back, restart) = (rng.chance(SET_BACK_PERCENT), rng.chance(RESTART_PERCENT));
@@ -39,7 +40,7 @@ impl Plan {
 }
 
 impl SimState {
-    /// The clocks in a frame that `node` sends when its wall clock shows `wall_ms`.
+    /// The hybrid logical clock and the wall clock that `node` attaches to an outgoing message.
     pub(crate) fn clocks(&self, node: &Node, wall_ms: u64) -> Clocks {
         let hybrid = node.clock().max(Hlc::from_ms(wall_ms));
         if self.plan.mutation == Some(Mutation::NoWallClock) { hybrid.into() } else { Clocks { hybrid, wall_ms } }
@@ -47,7 +48,7 @@ impl SimState {
 }
 
 impl World {
-    /// The clocks of a frame as the receiver `by` sees them. Only a deliberate bug changes them.
+    /// Returns the sender's clock readings as the receiving node `by` sees them. An injected bug may falsify them.
     pub(crate) fn received_clocks(&self, by: NodeId, clocks: Clocks) -> Clocks {
         let own = self.sim.machine(by).now(self.sim.now_us).wall_ms;
         let blind = self.sim.plan.mutation == Some(Mutation::AnyClock);

@@ -1,16 +1,16 @@
-//! The anti-entropy digests of a simulated process.
+//! Holds the hashes of stored records (digests) that a simulated node compares in anti-entropy.
 
 use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Store, StoreError};
 use std::sync::{Mutex, PoisonError};
 
-/// A [`DigestTable`] behind a lock.
+/// A node's table of anti-entropy hashes, behind a mutex.
 #[derive(Debug, Default)]
 pub struct SharedDigests(Mutex<DigestTable>);
 
 impl SharedDigests {
-    /// Loads the digests from `store`, as a process does at every start.
+    /// Loads the anti-entropy hashes from `store`, as a real node does at every start.
     ///
     /// # Errors
     /// If the store fails to read or write.

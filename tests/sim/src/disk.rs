@@ -9,7 +9,7 @@ use mks_logic::replica::{MetaCache, scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The metadata cache holds only six entries, so that keys evict each other.
+/// The simulated cache of record metadata holds only six entries, so that evictions are frequent.
 const META_CACHE_BYTES: usize = 6 * META_BYTES;
 
 /// The fault that is injected into a disk.
@@ -28,7 +28,7 @@ pub enum DiskFault {
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
-/// A simulated disk, together with the metadata cache of the process that uses it.
+/// A simulated disk, together with the node's in-memory cache of record metadata.
 #[derive(Debug, Default)]
 pub struct Disk {
     state: Mutex<DiskState>,
@@ -46,9 +46,9 @@ struct DiskState {
     flipped: Option<(Bytes, u64)>,
     /// The keys of all records that were ever corrupt. The disk may have lost versions of these records.
     corrupted: BTreeSet<Bytes>,
-    /// An fsync reports success but persists nothing.
+    /// Injected bug: an fsync reports success but persists nothing.
     skips_fsync: bool,
-    /// The metadata cache, which a crash of the process discards.
+    /// The in-memory cache of record metadata, which a crash of the node discards.
     meta_cache: Option<MetaTable>,
     fsyncs: u64,
 }
@@ -103,7 +103,7 @@ impl Disk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the active fault.
+    /// Sets the fault that this simulated disk injects, replacing any earlier fault.
     pub fn fault(&self, fault: DiskFault) {
         self.state().fault = fault;
     }
@@ -125,7 +125,8 @@ impl Disk {
         self.state().skips_fsync = true;
     }
 
-    /// Flips a bit of one record, both chosen by `number`. Returns false if the disk has no record.
+    /// Corrupts the disk by flipping one bit of one record, both chosen by the random `number`. Returns false if the
+    /// disk has no record.
     pub fn flip(&self, number: u64) -> bool {
         let mut state = self.state();
         let records = &state.rows[Table::Records as usize];
@@ -148,23 +149,23 @@ impl Disk {
         !self.is_flipped() && scrub::unsure(self).is_ok_and(|unsure| unsure.is_empty())
     }
 
-    /// Whether the record with this engine key was ever corrupt.
+    /// Whether the simulator has ever corrupted the record with this storage key.
     #[must_use]
     pub fn was_corrupted(&self, key: &[u8]) -> bool {
         self.state().corrupted.contains(key)
     }
 
-    /// Ends the active fault. Corrupt records stay corrupt.
+    /// Stops injecting I/O errors. Corrupt records stay corrupt.
     pub fn heal(&self) {
         self.state().fault = DiskFault::None;
     }
 
-    /// Reopens the store for a new process, which ends the stop after a failed fsync.
+    /// Reopens the store when the node restarts. A store that a failed fsync had stopped then works again.
     pub fn open(&self) {
         self.state().stopped = false;
     }
 
-    /// Discards the metadata cache, as a crash of the process does.
+    /// Discards the in-memory cache of record metadata, as a crash of the node does.
     pub fn drop_cache(&self) {
         self.state().meta_cache = None;
     }
@@ -182,7 +183,7 @@ impl Disk {
         }
     }
 
-    /// Returns the record with this engine key as it was written, ignoring injected faults.
+    /// Returns a record as it was written, without injected I/O errors or corruption.
     #[must_use]
     pub fn record(&self, key: &[u8]) -> Record {
         decoded(self.state().rows[Table::Records as usize].get(key).cloned())
@@ -207,7 +208,7 @@ impl Disk {
         rows.keys().filter(lasts).chain(back).filter_map(|key| HintId::from_engine_key(key)).collect()
     }
 
-    /// The digest of a record in the metadata cache.
+    /// The hash that the node's metadata cache holds for a record, if the record is cached.
     #[must_use]
     pub fn cached_digest(&self, key: &[u8]) -> Option<u64> {
         MetaCache::get(self, key).map(|meta| meta.digest)

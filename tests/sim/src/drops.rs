@@ -19,20 +19,21 @@ use mks_logic::protocol::request::Request;
 /// Share of runs with a temporary keyspace.
 const DROPS_PERCENT: u64 = 12;
 pub(crate) const NAME: &str = "trial";
-/// The first ticket of the writes to the temporary keyspace.
+/// Writes to the temporary keyspace have request numbers (tickets) from this value up, which sets them apart from the
+/// workload's requests.
 const TICKETS: u64 = 1 << 62;
 /// The number of keys in the temporary keyspace.
 const KEYS: u64 = 12;
-/// The number of concurrent writes in each round.
+/// The number of concurrent writes that the simulator sends to the temporary keyspace at a time.
 const WRITES: u64 = 5;
 
-/// Whether a ticket belongs to a write to the temporary keyspace.
+/// Whether a request number (ticket) belongs to a write to the keyspace that the simulator keeps dropping.
 pub(crate) const fn is_temp_write(ticket: Ticket) -> bool {
     ticket.0 >= TICKETS
 }
 
 impl Plan {
-    /// Enables the temporary keyspace in some seeds.
+    /// Makes some simulation runs repeatedly create and drop a temporary keyspace.
     pub(crate) fn drops(mut self) -> Self {
         if Rng::new(self.seed, part::DROPS).chance(DROPS_PERCENT) {
             self.faults = self.faults.with(Fault::Drop);
@@ -46,7 +47,8 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Until the first temporary keyspace is created, the latest id belongs to a keyspace of the workload.
+        // Ignore the newest keyspace id until a temporary keyspace has been created, because it belongs to the main
+        // workload.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -55,7 +57,8 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // A node resolves the name with its own state. Some requests were resolved before the drop.
+            // Each node looks up the keyspace name in its own cluster state. If the name is gone, use the dropped
+            // keyspace's id, like a request that began before the drop.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());

@@ -1,4 +1,5 @@
-//! The classes of injected faults. The plan sets their rate, and the module `inject` implements them.
+//! The classes of faults that the simulator injects. Each run's plan sets their rate, and the module `inject`
+//! implements them.
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $fault:ident, $name:literal;)*) => {
@@ -9,7 +10,7 @@ macro_rules! faults {
         impl Fault {
             pub const ALL: &'static [Self] = &[$(Self::$fault,)*];
 
-            /// The name on the command line and in traces.
+            /// The name of the fault class on the command line and in traces.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$fault => $name,)* }
@@ -19,7 +20,7 @@ macro_rules! faults {
 }
 
 faults! {
-    /// A stream breaks, and its frames in flight are lost.
+    /// A connection between two nodes breaks, and its messages in flight are lost.
     Break, "break";
     /// The link between two nodes is cut in both directions for a while.
     Cut, "cut";
@@ -27,9 +28,9 @@ faults! {
     OneWay, "one-way";
     /// All links from and to one node are cut for a while.
     Isolate, "isolate";
-    /// Links are cut one after another, and restored in a different order.
+    /// Network links are cut one after another, and restored in a different order.
     Swizzle, "swizzle";
-    /// A link is slow for a while.
+    /// The network link from one node to another is slow for a while.
     SlowLink, "slow-link";
     /// Datagrams are lost, duplicated and reordered. Active for the whole run.
     Datagrams, "datagrams";
@@ -47,21 +48,21 @@ faults! {
     DiskError, "disk-error";
     /// A disk is slow for a while.
     DiskSlow, "disk-slow";
-    /// An fsync fails and the process exits. The batch may or may not be on the disk.
+    /// An fsync fails and the node exits. The writes that it was syncing may or may not be on the disk.
     DiskSync, "disk-sync";
     /// Silent corruption: one bit of one record flips.
     BitFlip, "bit-flip";
-    /// Wall clocks have an offset. Active for the whole run.
+    /// Each node's wall clock has a random offset for the whole run.
     Skew, "skew";
     /// Clocks run fast or slow. Active for the whole run.
     Drift, "drift";
     /// A wall clock jumps forward or back.
     Jump, "jump";
-    /// A node receives no entries of the epoch log for a while.
+    /// A node receives no entries of the epoch log (the Raft log of cluster metadata) for a while.
     LogLag, "log-lag";
-    /// The epoch advances.
+    /// The cluster's epoch (configuration number) advances at an unexpected time.
     Epoch, "epoch";
-    /// A node's resolver traps, exceeds its budget or returns invalid results for a while.
+    /// A node's conflict resolver plugin traps, exceeds its execution budget or returns invalid results for a while.
     Resolver, "resolver";
     /// Nodes join, leave, are declared dead, are replaced, or change their weight or zone.
     Members, "members";
@@ -69,9 +70,9 @@ faults! {
     LogStall, "log-stall";
     /// A machine is off for days. The simulator skips these days on all clocks.
     Away, "away";
-    /// The keyspace's plugin is quarantined for a while.
+    /// The keyspace's plugin is quarantined (stopped on all nodes) for a while.
     Quarantine, "quarantine";
-    /// Streams break during writes, and the writes in flight still arrive much later. Active for the whole run.
+    /// Connections break during writes, but the writes in flight still arrive much later. Active for the whole run.
     Late, "late";
     /// The replication factor or the quorums of a keyspace change.
     Copies, "copies";
@@ -90,8 +91,8 @@ faults! {
 }
 
 impl Fault {
-    /// Classes that are newer than the first regression seeds. [`crate::plan`] skips them where an extra random number
-    /// would change the plans of those seeds.
+    /// The fault classes that were added after the first regression seeds were recorded. [`crate::plan`] skips them
+    /// where drawing another random number would change what those seeds simulate.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,
@@ -104,7 +105,8 @@ impl Fault {
         Self::Access,
     ];
 
-    /// Whether the plan enables this class with a separate generator, which leaves the rest of a seed's plan unchanged.
+    /// Whether a separate random number generator decides if this fault class is enabled. The decision then does not
+    /// change the other parameters that a seed produces.
     #[must_use]
     pub const fn has_own_rng(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)

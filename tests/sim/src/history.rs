@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-/// Simulated true time, in microseconds.
+/// A time on the simulator's global clock, which has no skew or drift, in microseconds.
 pub type TimeUs = u64;
 
 /// A client's operation on one key.
@@ -18,13 +18,13 @@ pub enum Action {
 /// One operation in the history, with its start and end time.
 #[derive(Clone, Debug, Hash)]
 pub struct Event {
-    /// Index into the keys of the run.
+    /// The operation's key, as an index into the list of all keys of the simulation run.
     pub key: usize,
     pub action: Action,
-    /// When the client sent the first attempt.
+    /// When the client first sent the request, before any retry.
     pub began: TimeUs,
-    /// When the client received a success that it can rely on. A write with `None` may take effect at any later time,
-    /// or never.
+    /// When the client received a success that it can rely on. If there was none, a write may take effect at any later
+    /// time, or never.
     pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub observed: Observed,
@@ -36,7 +36,7 @@ pub type Observed = BTreeSet<u64>;
 /// All operations of the clients in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Ordered by start time.
+    /// All client operations, ordered by start time.
     pub events: Vec<Event>,
     /// The key index and value of every put that was sent.
     pub attempted: BTreeSet<(usize, u64)>,

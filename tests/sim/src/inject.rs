@@ -19,15 +19,15 @@ use std::sync::Arc;
 pub enum FaultEnd {
     /// Ends one cut of the link from the first node to the second.
     Cut(NodeId, NodeId),
-    /// The link has its normal speed again.
+    /// A slow network link returns to its normal speed.
     SlowLink(NodeId, NodeId),
     /// The disk stops failing.
     DiskError(NodeId),
-    /// The disk has its normal speed again.
+    /// A slow disk returns to its normal speed.
     DiskSlow(NodeId),
     /// The node's resolver works again.
     Resolver(NodeId),
-    /// The keyspace's plugin is released from quarantine.
+    /// The keyspace's plugin, which was quarantined (stopped on all nodes), may run again.
     Quarantine,
     /// All processes crash and restart.
     RestartAll,
@@ -36,7 +36,7 @@ pub enum FaultEnd {
 }
 
 const DAY_US: u64 = 86_400_000 * MS;
-/// The longest time that a machine is off.
+/// The longest time for which the simulator switches a node off.
 const AWAY_DAYS_MAX: u64 = 30;
 /// The largest jump of a wall clock.
 const JUMP_MS: u64 = 10_000;
@@ -59,7 +59,7 @@ impl World {
         let number = rng.draw();
         let load_us = self.sim.plan.load_us;
         let pause = match (fault, self.sim.plan.workload) {
-            // Leave time for the GC watermark to advance between two changes.
+            // Space out changes of members or replication factor, so that tombstone GC can make progress between them.
             (Fault::Members | Fault::Copies, Workload::Tombstones) => load_us / 10 + number % (load_us / 3),
             (Fault::Releases, _) => load_us / 30 + number % (load_us / 15),
             (Fault::Members | Fault::Copies, _) => load_us / 40 + number % (load_us / 10),
@@ -145,12 +145,13 @@ impl World {
             Fault::Restart => self.restart_all(lasts / 2),
             Fault::Drop => self.churn_keyspace(number),
             Fault::Access => self.administer(number),
-            // These faults are active for the whole run.
+            // Packet loss, clock skew, clock drift and late writes last for the whole run, so there is nothing to start
+            // here.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
         }
     }
 
-    /// Requests a random membership change, or starts a spare machine that can join.
+    /// Requests a random membership change, or starts a spare node that can then join.
     fn change_members(&mut self, number: u64) {
         let state = Arc::clone(&self.sim.log.state);
         let of = |member_state| {
@@ -181,15 +182,15 @@ impl World {
         }
     }
 
-    /// Changes N and uses the default quorums, or changes only R and W. N stays above 1 in runs in which a disk can
-    /// lose data.
+    /// Randomly changes a keyspace's N (with majority quorums), or only its R and W. N stays above 1 in runs in which a
+    /// disk can lose data.
     fn change_replication(&mut self, number: u64) {
         let (state, faults) = (&self.sim.log.state, self.sim.plan.faults);
         let which = if self.sim.plan.neighbour && number >> 50 & 1 == 1 { NEIGHBOUR } else { KEYSPACE };
         let Some(keyspace) = state.keyspaces.get(&which) else { return };
         let least = if faults.has(Fault::Members) || faults.has(Fault::BitFlip) { 2 } else { 1 };
         let Copies { n, r, w } = if number >> 32 & 7 == 0 && state.change.is_some() {
-            // Cancel the pending change by requesting the current settings.
+            // Cancel a pending change of N, R or W by requesting the keyspace's current settings.
             keyspace.copies()
         } else if number >> 32 & 3 == 0 {
             // Write quorums must also overlap each other, or only clocks would order the writes.
@@ -221,8 +222,8 @@ impl World {
         Some(request)
     }
 
-    /// Switches a machine off for the planned `away_us`. In half of the runs, its node is declared dead in the
-    /// meantime.
+    /// Switches one node off for a long time (the plan's `away_us`). In half of the runs, the cluster declares the node
+    /// dead in the meantime.
     pub(crate) fn away(&mut self) {
         let away_us = self.sim.plan.away_us;
         let number = self.fault_rngs[Fault::Away as usize].draw();
@@ -249,8 +250,8 @@ impl World {
         }
     }
 
-    /// Cuts a link in one direction for `lasts` microseconds. Half of the cuts break the stream; the others buffer its
-    /// frames.
+    /// Cuts a network link in one direction for `lasts` microseconds. Half of the cuts break the connection; the others
+    /// buffer its messages.
     pub(crate) fn cut(&mut self, from: NodeId, to: NodeId, lasts: u64, number: u64) {
         self.net.stream(from, to).cuts += 1;
         if number.is_multiple_of(2) {

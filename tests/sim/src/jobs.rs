@@ -29,7 +29,7 @@ impl World {
             Job::Scrub(job) => self.scrub(id, job),
             Job::Move(job) => self.moves_soon(id, job),
             Job::Gc(job) => self.gc_job(id, job),
-            // A job without a deliberate bug or a special delay needs no arm of its own.
+            // All other disk jobs have no injected bug or special delay, so they run unchanged.
             job => {
                 let done = job.run(self.machine(id).ports());
                 self.end_job(id, done);
@@ -37,12 +37,13 @@ impl World {
         }
     }
 
-    /// Passes a finished job to its node after a delay.
+    /// Delivers the result of a disk job to its simulated node after a delay.
     pub(crate) fn report_done(&mut self, id: NodeId, delay_us: u64, done: Done) {
         self.local(id, delay_us, Local::Input(Box::new(Input::Done(done))));
     }
 
-    /// Reports a finished job after a random delay. The process then exits if its store has stopped.
+    /// Delivers the result of a disk job to its node after a random delay. The node then crashes if an fsync has
+    /// failed.
     pub(crate) fn end_job(&mut self, id: NodeId, done: Done) {
         let delay = self.rng.between(20, MS) * self.machine(id).slow;
         self.report_done(id, delay, done);
@@ -152,7 +153,8 @@ impl World {
         }
     }
 
-    /// Runs a scrub job. Simulated commits are atomic, so the job never overlaps a commit.
+    /// Runs a step of the background check for corrupt records (scrub). Simulated commits are atomic, so the step never
+    /// overlaps a commit.
     fn scrub(&mut self, id: NodeId, job: ScrubJob) {
         let outcome = match (self.sim.plan.mutation, &job.work) {
             (Some(Mutation::NoScrub), ScrubWork::Scan { .. }) => ScrubOutcome::Scanned(Scanned::default()),
@@ -161,12 +163,14 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a move job. In runs with tombstone GC or two keyspaces, the deletion of a moved partition is often delayed.
+    /// Runs a disk job that belongs to the move of a partition to other nodes. In runs with tombstone GC or two
+    /// keyspaces, the deletion of the old copy is often delayed.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // A longer delay gives the invariants time to catch a node that reports the deletion too early.
+            // For the injected bug that reports a moved partition as deleted too early, delay the real deletion more,
+            // so that the invariants can notice.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));
@@ -174,7 +178,8 @@ impl World {
         self.moves(id, job);
     }
 
-    /// Runs a move job immediately. Simulated commits are atomic, so the job never overlaps a commit.
+    /// Runs a disk job for the move of a partition without delay. Simulated commits are atomic, so the job never
+    /// overlaps a commit.
     pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
         let keeps = self.sim.plan.mutation == Some(Mutation::NothingDropped);
         let outcome = match job.work {

@@ -1,7 +1,7 @@
 //! Adds range reads and scans to a workload.
 //!
-//! The history records a page as one read of each key that the page covers, present or absent. All invariants about
-//! gets therefore also check pages.
+//! The operation history records each page of results as one read of every key that the page covers, present or absent.
+//! All invariants about gets therefore also check range reads and scans.
 
 use crate::clients::PendingRequest;
 use crate::history::Action;
@@ -28,13 +28,13 @@ use mks_logic::replica;
 
 /// Share of runs with range reads and scans.
 const LISTS_PERCENT: u64 = 12;
-/// Share of reads that request a page, in runs with range reads and scans.
+/// In runs that have range reads and scans, the share of gets that they replace.
 const PAGES_PERCENT: u64 = 60;
 /// The number of sort keys for each partition key, in runs with range reads and scans.
 const SORT_KEYS: u64 = 5;
 
 impl Plan {
-    /// Enables range reads and scans in some seeds, with several sort keys for each partition key.
+    /// Enables range reads and scans in some simulation runs, with several sort keys for each partition key.
     pub(crate) fn lists(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LISTS);
         let fits = !self.delete_once && !self.neighbour && self.workload != Workload::Tombstones;
@@ -48,13 +48,13 @@ impl Plan {
     }
 }
 
-/// The key with index `i` in a run with range reads and scans.
+/// Returns test key number `i` for runs with range reads. Consecutive keys share a partition key.
 pub(crate) fn key(i: u64) -> Key {
     let (partition_key, sort_key) = (format!("list {}", i / SORT_KEYS), format!("{}", i % SORT_KEYS));
     Key { keyspace: KEYSPACE, partition_key: partition_key.into(), sort_key: sort_key.into() }
 }
 
-/// Draws a range read or scan that replaces the read of `key`. Returns `None` if the read stays a get.
+/// Randomly returns a range read or scan to send instead of a get of `key`, or `None` to keep the get.
 pub(crate) fn generate(rng: &mut Rng, key: &Key) -> Option<Listing> {
     if !rng.chance(PAGES_PERCENT) {
         return None;
@@ -77,7 +77,8 @@ pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Action)> {
     keys.iter().enumerate().filter(within).map(|(at, _)| (at, Action::Read(Vec::new()))).collect()
 }
 
-/// Splits a page into one reply for each key that it covers, with the index of that read in the history.
+/// Splits one page of range or scan results into a reply per covered key, each with the position of its read in the
+/// recorded history.
 pub(crate) fn answers(
     pending: &PendingRequest,
     listing: &Listing,
@@ -99,7 +100,8 @@ pub(crate) fn answers(
         let answer = if sim.plan.workload.is_typed() {
             Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()) }
         } else {
-            // A page has no context for absent keys, so the next write of such a key needs a get first.
+            // A range read returns no causal context for absent keys, so the next write of such a key needs a get
+            // first.
             let context = shown.filter(|_| causal).and_then(|found| found.context.clone());
             Answer::Found { versions, context, latest: Hlc::ZERO }
         };
@@ -127,7 +129,7 @@ impl World {
         self.report_done(id, delay, done);
     }
 
-    /// Applies the deliberate bugs that change a page.
+    /// Applies the injected bugs that falsify a replica's results for a range read or scan.
     fn mutate_page(&self, ask: &PageAsk, page: &mut Page) {
         match self.sim.plan.mutation {
             Some(Mutation::RangeShort) => page.stop = None,
@@ -161,7 +163,8 @@ impl World {
             return false;
         };
         let Operation::List(listing) = &request.operation else { return false };
-        // The forwarding node reads its own disk instead, which may have data from when the node was an owner.
+        // Injected bug: instead of forwarding the scan, the node reads its own disk, which may hold stale data of a
+        // partition that it once owned.
         let machine = self.sim.machine(from);
         let policy = machine.state.keyspaces[&listing.span.keyspace].policy();
         let mut op = ListOp::new(listing.clone(), vec![from], (1, Spread::default()), policy).within(1 << 20, 1_000);

@@ -1,5 +1,5 @@
-//! A model of the epoch log with Raft's guarantee: every node receives the same entries in the same order, after any
-//! delay.
+//! A model of the epoch log (the replicated log of cluster metadata) with Raft's guarantee: every node receives the
+//! same entries in the same order, after any delay.
 
 use crate::fault::Fault;
 use crate::mutation::Mutation;
@@ -16,7 +16,7 @@ use mks_logic::port::{ResolverHash, Role};
 use mks_logic::protocol::event::Input;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Few partitions, so that even a few keys share partitions.
+/// The simulation uses only 16 partitions, so that even a few keys share partitions.
 pub const PARTITION_BITS: u8 = 4;
 /// The keyspace that the workload uses.
 pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
@@ -24,26 +24,26 @@ pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
 const KEYSPACE_NAME: &str = "sim";
 /// The second keyspace of some runs, which starts with the settings of [`KEYSPACE`].
 pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
-/// The versions of the keyspace's plugin, in runs that upload the plugin.
+/// The two version labels between which a keyspace's uploaded plugin is upgraded and rolled back.
 const FIRST_VERSION: &str = "1";
 const NEXT_VERSION: &str = "2";
 
-/// The epoch log since the start of the run.
+/// All entries of the epoch log (the Raft log of cluster metadata) since the start of the run.
 #[derive(Debug, Default)]
 pub struct Log {
     pub entries: Vec<Entry>,
-    /// The cluster state after the last entry.
+    /// The cluster state after the last log entry.
     pub state: Arc<State>,
-    /// The cluster state after each entry.
+    /// The cluster state after each log entry.
     pub states: Vec<Arc<State>>,
-    /// The log has no majority until this time.
+    /// Until this time, the simulated Raft log has no majority and commits nothing.
     pub stalled_until: u64,
-    /// The leader's next proposal is already scheduled.
+    /// Whether the Raft leader's next proposal is already in the simulator's event queue.
     pub lead_scheduled: bool,
 }
 
 impl Log {
-    /// The hash of the plugin of [`KEYSPACE`].
+    /// The hash of the resolver or CRDT plugin that the workload's keyspace uses.
     #[must_use]
     pub fn plugin(&self) -> ResolverHash {
         self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NONE, |keyspace| keyspace.resolver_hash)
@@ -78,13 +78,15 @@ pub fn open(node: NodeId, boot_id: u128) -> Entry {
     }
 }
 
-/// Returns the entry that starts or stops the shadow plugin on [`KEYSPACE`].
+/// Returns the log entry that starts or stops a shadow plugin on the workload's keyspace. A shadow runs beside the real
+/// plugin, only for comparison.
 #[must_use]
 pub fn shadow(on: bool) -> Entry {
     Entry::ShadowPlugin { plugin: SHADOW_PLUGIN, keyspace: KEYSPACE_NAME.into(), on }
 }
 
-/// Caches formed clusters by their number of nodes, because solving a ring takes longer than many runs do.
+/// Caches the initial cluster state for each cluster size, because computing a ring takes longer than many simulation
+/// runs do.
 static FORMED: Mutex<[Option<State>; 8]> = Mutex::new([const { None }; 8]);
 
 /// Returns the state of a newly formed cluster with `nodes` members.
@@ -161,7 +163,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
         state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
     }
-    // Some keyspaces reject a shadow plugin, so ignore the error.
+    // Try to start a shadow (trial) plugin. Some kinds of keyspace reject one, so ignore the error.
     let _ = state.apply(&shadow(true));
     if !plan.faults.has(Fault::Releases) {
         let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
@@ -182,8 +184,8 @@ impl World {
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
-    /// Often delays the epoch log for a random set of nodes, both owners and coordinators. Called when a membership
-    /// change or the move of a partition enters its next phase.
+    /// With a chance of 60 %, makes a random set of nodes lag behind the cluster's metadata log. Called when a
+    /// membership change or the move of a partition enters its next phase.
     fn lag_random_nodes(&mut self) {
         if self.sim.phase != Phase::Safety {
             return;
@@ -201,7 +203,7 @@ impl World {
         }
     }
 
-    /// Schedules the leader's next proposal after a random delay, if an entry is due.
+    /// Schedules a proposal of the Raft leader after a random delay, if a change of members or replicas is waiting.
     fn schedule_lead(&mut self) {
         let state = &self.sim.log.state;
         if !self.sim.log.lead_scheduled && state.has_due() {
@@ -227,7 +229,7 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // Drop the proposal of a process that crashed while the log had no majority.
+        // Drop the join entry of a node that restarted while the Raft log had no majority.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -268,7 +270,7 @@ impl World {
         }
     }
 
-    /// Applies the entries of the epoch log before the index `upto` on a node.
+    /// Makes a simulated node apply the cluster's metadata log up to, but excluding, the index `upto`.
     pub(crate) fn deliver(&mut self, id: NodeId, upto: usize) {
         let (now_us, mutation) = (self.sim.now_us, self.sim.plan.mutation);
         let machine = self.machine(id);
@@ -288,12 +290,13 @@ impl World {
             let fsyncs = machine.disk.fsyncs();
             machine.unsynced.retain(|(then, ..)| *then == fsyncs);
             machine.unsynced.push((fsyncs, Arc::clone(&machine.state), machine.applied));
-            // Applying an entry is a pure function. Only node 1 computes it, and an invariant compares the result with
-            // the shared state.
+            // Applying a log entry is deterministic, so most nodes reuse the precomputed cluster state. Only node 1
+            // applies the entry itself, and an invariant compares the two results.
             if id != NodeId(1) {
                 machine.state = then;
             } else if !gap {
-                // A rejected entry changes nothing on any node.
+                // Ignore the error: every node rejects an invalid log entry in the same way, and its state does not
+                // change.
                 let _ = Arc::make_mut(&mut machine.state).apply(&entry);
             }
             machine.applied = at + 1;
@@ -301,7 +304,8 @@ impl World {
         }
     }
 
-    /// Passes a machine's latest cluster state to its node. Stops the process if it is fenced or removed.
+    /// Delivers the latest cluster state to a simulated node. Restarts the node if the cluster has fenced it, and stops
+    /// the node permanently if it was removed.
     pub(crate) fn publish_state(&mut self, id: NodeId) {
         self.update_rights(id);
         self.check(|invariant, sim| invariant.applied(sim, id));
@@ -322,7 +326,7 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // The `Open` entry of an earlier process was committed late and fenced this process, which must restart.
+            // A join entry from before the node's last restart was committed late and fenced the node, so restart it.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

@@ -24,59 +24,59 @@ pub const START_MS: u64 = 1_800_000_000_000;
 #[derive(Debug)]
 pub struct Machine {
     pub id: NodeId,
-    /// `None` while the process is not running.
+    /// The running database node, or `None` while its process is down.
     pub node: Option<Node>,
     /// The machine is an unused spare, or is switched off permanently.
     pub gone: bool,
-    /// Identifies the current process. Each start draws a new boot id.
+    /// A random id of the node's current process, which changes at each restart.
     pub boot_id: u128,
-    /// The highest feature level that the machine's release supports.
+    /// The highest cluster feature level that the software release on this node supports.
     pub level: u32,
     /// The users and rights that the process enforces.
     pub enforced: Access,
     pub disk: Disk,
-    /// The anti-entropy digests in the memory of the process.
+    /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
-    /// Restored records that anti-entropy has not compared yet. They are read from the disk and passed to the next
-    /// process.
+    /// The keys of records that were restored after corruption, and that anti-entropy has not compared yet. The node
+    /// receives this list from its disk when it starts.
     pub unverified: Vec<Key>,
     pub dots: DotAllocator,
-    /// The resolvers and data types of the node.
+    /// The node's mock plugins: conflict resolvers and CRDTs.
     pub plugins: MockPlugins,
-    /// The cluster state that this machine has applied.
+    /// This node's view of the cluster state, from the log entries that it has applied.
     pub state: Arc<State>,
-    /// The number of entries of the epoch log that `state` contains.
+    /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// Earlier values of `state` and `applied`, each with the disk's fsync count when it was replaced. A power cut
-    /// rolls back to the oldest value that was replaced since the last fsync.
+    /// Earlier cluster states of this node, each with its log position and the disk's fsync count when it was replaced.
+    /// A power cut rolls back to the oldest state that was replaced since the last fsync.
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
-    /// The machine receives no entries of the epoch log before this time.
+    /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
     /// Writes that wait for the next group commit.
     pub waiting: Vec<WriteJob>,
-    /// The data type operations that were submitted to the disk. Only [`Mutation::ApplyAgain`] uses them.
+    /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
     /// The epoch up to which [`Mutation::PurgeEarly`] has purged tombstones.
     pub purged_early: Epoch,
     /// A group commit is scheduled.
     pub committing: bool,
-    /// The process is about to crash, and sends no more frames.
+    /// The node is about to crash, and sends no more messages.
     pub dying: bool,
     /// The factor by which the disk is slower than normal.
     pub slow: u64,
     /// The process is suspended until this time.
     pub paused_until: u64,
-    /// The offset of the wall clock.
+    /// How far this node's wall clock is ahead of the simulator's global clock; negative if it is behind.
     pub skew_ms: i64,
-    /// An additional large offset of the wall clock, until the clock is corrected.
+    /// An injected error of hours or days that puts the wall clock ahead, on top of its usual skew.
     pub ahead_ms: u64,
     /// The wall clock has been far ahead in this run. Other nodes may not have noticed the correction.
     pub was_ahead: bool,
-    /// How much faster than true time the clocks run, in parts per million.
+    /// How much faster this node's clocks run than the simulator's global clock, in parts per million.
     pub drift: i64,
-    /// The time that the simulator skipped. Drift does not apply to this time.
+    /// The total idle time that the simulator jumped over. Clock drift does not apply to this time.
     pub skipped_us: u64,
-    /// The true time of the node's next tick; `u64::MAX` if the node needs no tick.
+    /// When the node's next timer fires, on the simulator's global clock; `u64::MAX` if no timer is set.
     pub wake_us: u64,
 }
 
@@ -116,7 +116,8 @@ impl Machine {
         }
     }
 
-    /// The machine's clocks at a true time. The monotonic clocks of different machines have different origins.
+    /// This node's wall and monotonic clocks at the global simulation time `true_us`. The monotonic clocks of different
+    /// nodes have different origins.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
         let ran_us = true_us.saturating_sub(self.skipped_us);
@@ -125,7 +126,7 @@ impl Machine {
         Now { mono_us: self.zero() + own_us, wall_ms }
     }
 
-    /// The earliest true time at which the machine's monotonic clock reaches `mono_us`.
+    /// The earliest global simulation time at which this node's monotonic clock reaches `mono_us`.
     #[must_use]
     pub fn when(&self, mono_us: u64) -> u64 {
         let own_us = mono_us.saturating_sub(self.zero()).saturating_sub(self.skipped_us);
@@ -175,7 +176,7 @@ impl World {
         if power {
             machine.disk.lose_power();
             let fsyncs = machine.disk.fsyncs();
-            // The applied state of the epoch log rolls back to the last fsync.
+            // A power cut also rolls the node's cluster state back to the last fsync.
             if let Some((_, state, applied)) = machine.unsynced.iter().find(|(at, ..)| *at == fsyncs) {
                 (machine.state, machine.applied) = (Arc::clone(state), *applied);
             }
@@ -198,7 +199,7 @@ impl World {
         self.schedule(lasts, Event::Start { node: id });
     }
 
-    /// Stops a process permanently, because its node left the cluster or its machine is lost.
+    /// Stops a simulated node permanently, because it left the cluster or was declared dead.
     pub(crate) fn retire(&mut self, id: NodeId) {
         self.note(|| format!("{id} is gone"));
         self.machine(id).gone = true;
@@ -214,19 +215,21 @@ impl World {
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // The boot id must be random: the node derives its message tags from it, and replies to the previous process
-        // may still arrive.
+        // The id of each start (boot id) must be random. The node derives its message ids from it, and replies to
+        // messages from before the restart may still arrive.
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);
-        // The node starts from its stored state, receives the remaining entries, and is then granted an incarnation.
+        // The node starts from its stored cluster state and catches up with the metadata log. The log then grants it a
+        // new incarnation (start number).
         let upto = self.sim.log.entries.len();
         let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
         self.propose(log::open(id, boot_id));
     }
 
-    /// Loads the digests and the unverified records from the disk. Returns false if the disk fails.
+    /// Loads a node's anti-entropy hashes, and the keys of restored records that anti-entropy must still compare.
+    /// Returns false if the disk fails.
     pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);

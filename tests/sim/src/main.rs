@@ -110,7 +110,7 @@ fn full_plan(seed: u64, options: &Options) -> Plan {
     }
 }
 
-/// Prints a digest of each seed's history. A change that only moves or renames code leaves all of them equal.
+/// Prints a hash of each seed's operation history. A refactoring that preserves behaviour leaves all hashes unchanged.
 fn digests(options: &Options) -> ExitCode {
     let from = options.from.unwrap_or(0);
     for seed in from..from + options.seeds.unwrap_or(200) {
@@ -140,7 +140,7 @@ fn one(options: &Options) -> ExitCode {
     }
 }
 
-/// Runs seeds in parallel until the count or the time limit is reached, or a seed fails.
+/// Runs simulations in parallel until one fails, or the requested number of seeds or the time limit is reached.
 fn many(options: &Options) -> ExitCode {
     let clock = || std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs() << 24);
     let from = options.from.unwrap_or_else(clock);

@@ -27,7 +27,7 @@ macro_rules! mutations {
         impl Mutation {
             pub const ALL: &'static [Self] = &[$(Self::$mutation,)*];
 
-            /// The name for `--mutation`.
+            /// The name that selects this injected bug with `--mutation`.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mutation => $name,)* }
@@ -37,143 +37,148 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// An owner acknowledges a write before its disk has committed the write.
+    /// Bug: a replica acknowledges a write before its disk has committed the write.
     AckBeforeCommit, "ack-before-commit";
-    /// The coordinator counts a refusal as an acknowledgement.
+    /// Bug: the coordinator counts a replica's refusal as an acknowledgement.
     RefusalAsAck, "refusal-as-ack";
-    /// Client writes lose their `fresh` flag, so replicas never refuse a stale timestamp.
+    /// Bug: replicas treat client writes like repairs, so they never refuse a stale timestamp.
     NoFreshMark, "no-fresh-mark";
-    /// Writes lose their `ordered` flag. A write that a majority has stored is then refused as stale and gets a new
-    /// timestamp.
+    /// Bug: writes lose the flag that marks their timestamp as final. A write that a majority has stored is then
+    /// refused as stale and gets a new timestamp.
     OrderForgotten, "order-forgotten";
-    /// A restarted node keeps its incarnation, and counts its dots from 1 again.
+    /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
-    /// The coordinator counts one owner's acknowledgement twice.
+    /// Bug: the coordinator counts one replica's acknowledgement twice.
     AckTwice, "ack-twice";
-    /// Owners accept writes of any epoch.
+    /// Bug: replicas accept writes from any epoch, however old.
     AnyEpoch, "any-epoch";
-    /// Reads use a quorum that is too small by one.
+    /// Bug: reads use a quorum that is too small by one.
     ReadQuorumShort, "read-quorum-short";
-    /// Writes use a quorum that is too small by one.
+    /// Bug: writes use a quorum that is too small by one.
     WriteQuorumShort, "write-quorum-short";
-    /// The metadata cache survives a power cut.
+    /// Bug: the in-memory cache of record metadata survives a power cut, and so describes writes that the disk lost.
     StaleMetadata, "stale-metadata";
-    /// An fsync reports success but persists nothing.
+    /// Bug: an fsync reports success but persists nothing.
     NoSync, "no-sync";
-    /// One node's resolver keeps the earliest write instead of the latest.
+    /// Bug: one node resolves conflicts by keeping the earliest write instead of the latest.
     WrongWinner, "wrong-winner";
-    /// One node skips entries of the epoch log.
+    /// Bug: one node skips entries of the cluster's metadata log.
     LogGap, "log-gap";
-    /// One node computes a different ring than the other nodes in the same epoch.
+    /// Bug: one node computes a different ring than the other nodes in the same epoch.
     ForkedTable, "forked-table";
-    /// A node sends each reply twice.
+    /// Bug: a node sends each reply twice.
     ReplyTwice, "reply-twice";
-    /// Ticks come late, so nodes miss deadlines.
+    /// Bug: timers fire late, so nodes miss deadlines.
     LateTick, "late-tick";
-    /// A replicated write loses the set of dots that it supersedes.
+    /// Bug: a replicated write loses its causal context, which lists the versions that it supersedes.
     WriteWithoutContext, "write-without-context";
-    /// A context keeps only the highest counter of each coordinator, so it covers writes that the client never saw.
+    /// Bug: a causal context keeps only the highest counter of each coordinator, so it covers writes that the client
+    /// never saw.
     PlainMaximum, "plain-maximum";
-    /// A coordinator replicates a write with the dot of the previous write.
+    /// Bug: a coordinator replicates a write with the version id (dot) of the previous write.
     OldName, "old-name";
-    /// The scrub checks no records.
+    /// Bug: the background check for corrupt records (scrub) reads nothing.
     NoScrub, "no-scrub";
-    /// Hints count towards W although the client did not request a sloppy quorum.
+    /// Bug: hints count towards W although the client did not request a sloppy quorum.
     HintsCount, "hints-count";
-    /// A hint that counts towards W is not synced, so a power cut loses it.
+    /// Bug: a hint that counts towards W is not fsynced, so a power cut loses it.
     HintNotSynced, "hint-not-synced";
-    /// A node acknowledges a hint without storing it.
+    /// Bug: a node acknowledges a hint without storing it.
     HintNotKept, "hint-not-kept";
-    /// A restarted node does not load its stored hints.
+    /// Bug: a restarted node does not load its stored hints.
     HintsForgotten, "hints-forgotten";
-    /// A hint is deleted before its owner has acknowledged it.
+    /// Bug: a hint is deleted before the target replica has acknowledged it.
     HintDroppedEarly, "hint-dropped-early";
-    /// While a partition moves, one quorum of the union of the old and the new owners is enough.
+    /// Bug: while a partition moves, a write needs only one quorum among all old and new replicas, instead of a quorum
+    /// of each set.
     UnionQuorum, "union-quorum";
-    /// A new owner reports that it has a partition before it has fetched the partition.
+    /// Bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// An anti-entropy session counts for a move although the old owner has not reached the epoch of the move.
+    /// Bug: a new replica completes the transfer of a partition from an old replica that does not yet know of the move.
     DeadSession, "dead-session";
-    /// An owner applies a data type operation twice.
+    /// Bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
-    /// A data type operation uses only the state that the coordinator read, and overwrites the state on the
-    /// coordinator's disk.
+    /// Bug: a CRDT operation overwrites the state on the coordinator's disk, and so loses updates that arrived after
+    /// the coordinator's read.
     ApplyBlind, "apply-blind";
-    /// A data type operation uses only the state on the coordinator's disk, and ignores the other owners.
+    /// Bug: a CRDT operation uses only the state on the coordinator's disk, and ignores the other replicas.
     ApplyUnread, "apply-unread";
-    /// The retry of a data type operation applies the operation again.
+    /// Bug: the retry of a CRDT operation applies the operation again.
     ApplyAgain, "apply-again";
-    /// Owners store no receipts of operations.
+    /// Bug: replicas do not record which CRDT operations they stored, so they cannot recognize a retry.
     NoReceipts, "no-receipts";
-    /// A view of a data type uses only the first sibling.
+    /// Bug: a read of a CRDT uses only the first sibling instead of merging all siblings.
     ViewUnjoined, "view-unjoined";
-    /// A resolver that merges on reads receives only the first sibling.
+    /// Bug: a resolver that merges siblings on reads receives only the first sibling.
     MergeOne, "merge-one";
-    /// If the resolver fails during a read, the client gets an empty value.
+    /// Bug: if the resolver plugin fails during a read, the client gets an empty value.
     MergeNothing, "merge-nothing";
-    /// A node keeps the data of a partition that it no longer owns.
+    /// Bug: a node keeps the data of a partition that it no longer owns.
     NothingDropped, "nothing-dropped";
-    /// A node keeps the data of dropped keyspaces.
+    /// Bug: a node keeps the data of dropped keyspaces.
     DroppedKept, "dropped-kept";
-    /// The name of a dropped keyspace is used again before all members have applied the drop.
+    /// Bug: the name of a dropped keyspace is reused before all members have applied the drop.
     NameFreedEarly, "name-freed-early";
-    /// An owner purges the tombstones of a closed epoch before all owners have confirmed the partition.
+    /// Bug: a replica purges tombstones before all replicas have confirmed that they hold the same data.
     PurgeEarly, "purge-early";
-    /// A node reports an epoch as drained while it still has hints of that epoch.
+    /// Bug: a node reports to tombstone GC that it has no hints left from an epoch, although it still stores some.
     DrainedWithHints, "drained-with-hints";
-    /// An owner confirms a partition for tombstone GC without comparing it.
-    ConfirmUnseen, "confirm-unseen";
-    /// Owners accept late copies of writes from closed epochs.
-    ClosedTaken, "closed-taken";
-    /// A node reports that it has deleted its moved partitions while it still stores them.
-    RidEarly, "rid-early";
-    /// A purge checks only the epoch of a tombstone against the GC watermark, and ignores the timestamp.
-    EpochAlone, "epoch-alone";
-    /// A new replication factor takes effect when the change begins. Quorums count only the new owners, which fetch no
+    /// Bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing the
     /// data.
+    ConfirmUnseen, "confirm-unseen";
+    /// Bug: replicas accept delayed writes from old epochs that tombstone GC has already closed to writes.
+    ClosedTaken, "closed-taken";
+    /// Bug: a node reports that it has deleted the partitions that moved to other nodes, although it still stores them.
+    RidEarly, "rid-early";
+    /// Bug: tombstone GC decides what to purge by a tombstone's epoch alone, and ignores its timestamp.
+    EpochAlone, "epoch-alone";
+    /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
     CopiesAtOnce, "copies-at-once";
-    /// A node keeps grouping its digests and record lists by the initial replication factor of each keyspace.
+    /// Bug: after a keyspace's replication factor changes, a node still uses the initial factor to select the records
+    /// that anti-entropy compares.
     UngroupedDigests, "ungrouped-digests";
-    /// The versions that a write replaces stay in the digests.
+    /// Bug: overwritten versions are not removed from the anti-entropy hashes.
     NothingSubtracted, "nothing-subtracted";
-    /// Frames omit the sender's wall clock, so nodes check each other's time by the hybrid clock.
+    /// Bug: messages omit the sender's wall clock, so nodes judge each other's time by the hybrid logical clock.
     NoWallClock, "no-wall-clock";
-    /// A node trusts the wall clock of every peer.
+    /// Bug: a node trusts the wall clock of every peer, however far ahead.
     AnyClock, "any-clock";
-    /// An owner gives each received write a timestamp from its own clock, so joined values differ between owners.
+    /// Bug: a replica gives each received write a timestamp from its own clock, so merged records differ between
+    /// replicas.
     JoinNewTimestamp, "join-new-timestamp";
-    /// The leader raises the level without checking the releases of the members.
+    /// Bug: the Raft leader raises the cluster's feature level without checking that all members support it.
     LevelUnasked, "level-unasked";
-    /// A truncated page counts as the whole range.
+    /// Bug: a replica's truncated answer to a range read is treated as the whole range.
     RangeShort, "range-short";
-    /// Owners omit tombstones from their pages, so stale owners resurrect deleted keys.
+    /// Bug: replicas omit tombstones from their answers to range reads, so stale replicas resurrect deleted keys.
     RangeNoTombstones, "range-no-tombstones";
-    /// Owners report that their page matches the coordinator's page, without comparing the digests.
+    /// Bug: in a range read, replicas report that their records match the coordinator's without comparing the hashes.
     RangeNoDigests, "range-no-digests";
-    /// A scan skips some buckets.
+    /// Bug: a scan skips the keys in some hash buckets of a partition.
     ScanSkipsBucket, "scan-skips-bucket";
-    /// A node that does not own a partition answers a scan from its own disk.
+    /// Bug: a node that does not own a partition answers a scan from its own disk.
     ScanOldOwner, "scan-old-owner";
-    /// The cursor of a watcher passes an entry of the change log that it has not received.
+    /// Bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// A watcher treats epochs above the GC watermark as complete.
+    /// Bug: a watch resumes from too late an epoch, and so misses changes that the client has not received.
     SinceEarly, "since-early";
-    /// A watcher keeps its keys although tombstones that it has not seen were purged.
+    /// Bug: a watching client is not told to reload its keys after tombstones that it has not seen were purged.
     PurgedUnseen, "purged-unseen";
-    /// A resume token covers changes that were lost with the connection before they reached the client.
+    /// Bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
     TokenAhead, "token-ahead";
-    /// A session token does not list the writes of its client.
+    /// Bug: a session token omits its client's writes, which breaks read-your-writes.
     SessionForgets, "session-forgets";
-    /// A read of a session keeps waiting for a key whose tombstone was purged.
+    /// Bug: a read with a session token keeps waiting for a version that tombstone GC has purged.
     SessionWaitsForPurged, "session-waits-for-purged";
-    /// A node keeps the grants that a role had when the node first saw it.
+    /// Bug: a node ignores changes to a role, and keeps enforcing the role's first grants.
     GrantsCached, "grants-cached";
-    /// A node ignores the revocation of certificates.
+    /// Bug: a node ignores the revocation of certificates.
     RevokedKeyAccepted, "revoked-key-accepted";
 }
 
 impl SimState {
-    /// The replication factor of each keyspace, by which a node in `state` groups its digests.
+    /// The replication factor of each keyspace, by which a node groups its anti-entropy hashes. An injected bug may
+    /// return outdated factors.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
@@ -200,7 +205,8 @@ impl World {
         }
     }
 
-    /// For [`Mutation::NothingSubtracted`]: returns the rows of the records that a group commit is about to change.
+    /// For [`Mutation::NothingSubtracted`]: returns the version metadata of the records that a group commit is about to
+    /// change.
     pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
         if self.sim.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
@@ -210,7 +216,8 @@ impl World {
         keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
-    /// For [`Mutation::NothingSubtracted`]: adds the rows that a group commit replaced back to the digests.
+    /// For [`Mutation::NothingSubtracted`]: adds the versions that a group commit overwrote back to the anti-entropy
+    /// hashes.
     pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
         if before.is_empty() {
             return;
@@ -225,7 +232,8 @@ impl World {
         machine.digests.finish(done.is_ok());
     }
 
-    /// Applies [`Mutation::CopiesAtOnce`] to the cluster state that a node receives.
+    /// For [`Mutation::CopiesAtOnce`]: makes a pending change of N, R and W take effect immediately in a node's cluster
+    /// state.
     pub(crate) fn copy_at_once(&self, state: &mut Arc<State>) {
         let begun = state.change.iter().flat_map(|change| change.copies.clone()).collect::<Vec<_>>();
         if self.sim.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
@@ -239,7 +247,7 @@ impl World {
         }
     }
 
-    /// Applies [`Mutation::ForkedTable`] to the cluster state that node 1 receives.
+    /// For [`Mutation::ForkedTable`]: gives node 1 a different ring than the other nodes.
     pub(crate) fn fork(&self, id: NodeId, state: &mut Arc<State>) {
         let Some(ring) = state.ring.as_ref().filter(|_| id == NodeId(1)) else { return };
         if self.sim.plan.mutation != Some(Mutation::ForkedTable) {
@@ -258,7 +266,8 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // A receipt would reveal the duplicate, so these bugs drop the receipt.
+        // Nodes detect a repeated CRDT operation by its stored receipt, so the bugs that repeat operations drop the
+        // receipt.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -267,7 +276,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // The duplicate has the same timestamp, so a fresh write would be refused as stale.
+                // Mark the duplicate as a repair. It has the original's timestamp, so a replica would refuse it as a
+                // stale client write.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -283,7 +293,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // A retry does not carry its operation, so repeat the last recorded operation.
+                // The disk job of a retry does not contain the CRDT operation, so repeat the last operation that this
+                // node ran.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

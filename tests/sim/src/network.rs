@@ -23,16 +23,17 @@ use mks_logic::protocol::message::{Message, WriteOutcome};
 /// The reconnect interval is the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
 
-/// With [`Fault::Late`], the share of write messages that break their stream and arrive late.
+/// With [`Fault::Late`], the share of write messages that break their connection and then arrive late.
 const LATE_PERCENT: u64 = 2;
 
-/// In tombstone GC runs with [`Fault::Kill`], the share of fresh write messages after which the coordinator crashes.
+/// In tombstone GC runs with [`Fault::Kill`], the chance that a coordinator crashes just after sending a client's write
+/// to a replica.
 const DIES_PERCENT: u64 = 1;
 
-/// The unit of transmission on a stream.
+/// What one node sends to another over a simulated connection: a handshake, a heartbeat or a message.
 #[derive(Clone, Debug)]
 pub enum Frame {
-    /// The first frame of a connection.
+    /// The handshake that opens a connection.
     Opened,
     /// A heartbeat, which carries only the sender's clocks.
     Clock,
@@ -43,22 +44,22 @@ pub enum Frame {
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
     pub connected: bool,
-    /// The stream broke, and the sender has not been notified yet. The sender does not reconnect before the
+    /// The connection broke, and the sender has not been notified yet. The sender does not reconnect before the
     /// notification.
     pub breaking: bool,
-    /// The number of the current connection. Frames of earlier connections are dropped.
+    /// Counts the reconnects between two nodes. Messages that were sent before the latest reconnect are dropped.
     pub connection: u32,
-    /// The arrival time of the latest frame. No later frame arrives earlier, which keeps frames in order.
+    /// When the most recently sent message arrives. Later messages never arrive earlier, which keeps them in order.
     pub last_arrival: u64,
     /// The number of active faults that cut this link.
     pub cuts: u32,
     /// Extra delay while the link is slow.
     pub slow_us: u64,
-    /// The frames that were sent while the link was cut.
+    /// The messages that were sent while the network link was cut, and that wait for the cut to end.
     pub held: Vec<(Clocks, Frame)>,
 }
 
-/// The streams between all pairs of machines.
+/// The simulated connections between all pairs of nodes.
 #[derive(Clone, Debug)]
 pub struct Network {
     nodes: usize,
@@ -66,7 +67,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network in which no stream is connected.
+    /// Creates a simulated network in which no nodes are connected yet.
     #[must_use]
     pub fn new(nodes: usize) -> Self {
         Self { nodes, streams: vec![Stream::default(); nodes * nodes] }
@@ -89,7 +90,7 @@ impl Network {
     }
 }
 
-/// Whether a frame is a write or hint that may arrive long after its stream broke.
+/// Whether a message is a write or hint that may still arrive long after its connection broke.
 fn late(sim: &SimState, frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return false };
     let write = matches!(**message, Message::Write { .. } | Message::StoreHint { .. });
@@ -170,15 +171,15 @@ impl World {
         }
     }
 
-    /// Decides whether the stream breaks while this frame is in flight.
+    /// Randomly decides whether the connection breaks while this message is in flight.
     fn breaks_at(&mut self, from: NodeId, to: NodeId, frame: &Frame) -> bool {
         let connected = self.net.stream(from, to).connected;
         let rng = &mut self.fault_rngs[Fault::Late as usize];
         connected && late(&self.sim, frame) && rng.chance(LATE_PERCENT)
     }
 
-    /// In tombstone GC runs, sometimes crashes a coordinator between two copies of a write. No node then has a hint for
-    /// the owners that missed the write.
+    /// In tombstone GC runs, sometimes crashes a coordinator after it has sent a write to only some replicas. No node
+    /// then has a hint for the replicas that missed the write.
     fn may_die_at(&mut self, from: NodeId, frame: &Frame) {
         let plan = &self.sim.plan;
         let dies =
@@ -191,8 +192,8 @@ impl World {
         }
     }
 
-    /// Handles a frame whose stream broke. With [`Fault::Late`], a write still reaches the same process much later.
-    /// Other frames are dropped.
+    /// Handles a message whose connection broke. With [`Fault::Late`], a write still arrives much later, unless the
+    /// receiver has restarted. Other messages are dropped.
     fn lost(&mut self, (from, to): (NodeId, NodeId), boot_id: u128, clock: Clocks, frame: Frame) {
         if !late(&self.sim, &frame) {
             return;
@@ -228,7 +229,8 @@ impl World {
                 (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
-                // The acknowledgement of an old owner also counts for a new owner, and the other way round.
+                // Injected bug: during a move, an old replica's acknowledgement also counts for a new replica, and vice
+                // versa.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -256,7 +258,7 @@ impl World {
                     let is_behind = range.epoch > epoch;
                     (range.epoch, *ring_digest) = (epoch, state.ring_digest());
                     if is_behind && self.sim.phase == Phase::Safety {
-                        // Keep the node in its old epoch for a while.
+                        // Delay the receiver's metadata log, so that the receiver stays in its old epoch for a while.
                         self.machine(to).log_lag_until = self.sim.now_us + self.sim.plan.lasting_us;
                     }
                 }
@@ -273,8 +275,8 @@ impl World {
         }
     }
 
-    /// Finds a moving partition of which `one` is only an old or only a new owner, in the coordinator's state. Returns
-    /// a node that is an owner only on the other side of that move.
+    /// If the node `one` is losing a partition, returns a node that is gaining that partition, and vice versa. Uses the
+    /// coordinator's view of the cluster.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));
@@ -297,7 +299,7 @@ impl World {
         if self.machine(from).node.is_none() || self.net.stream(from, to).connected {
             return;
         }
-        // A handshake needs both directions.
+        // Connecting needs a handshake, so the network link must work in both directions.
         let open = !self.net.stream(from, to).breaking
             && self.net.stream(from, to).cuts == 0
             && self.net.stream(to, from).cuts == 0;

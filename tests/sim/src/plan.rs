@@ -36,7 +36,7 @@ const GC_NETWORK_FAULTS: [Fault; 6] =
 const GC_MACHINE_FAULTS: [Fault; 7] =
     [Fault::PowerCut, Fault::Pause, Fault::DiskSlow, Fault::DiskError, Fault::Skew, Fault::Jump, Fault::Away];
 
-/// What to remove from a seed's plan, in order to shrink a failing run.
+/// Limits that shrink a failing simulation run: fewer nodes, requests or faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reduction {
     /// Upper bound on the number of nodes.
@@ -53,13 +53,13 @@ pub struct Plan {
     pub seed: u64,
     /// The initial number of nodes, 3 to 7.
     pub nodes: u64,
-    /// The number of machines that may join later.
+    /// The number of spare nodes that may join the cluster later.
     pub spares: u64,
     /// N, R and W. Any two write quorums overlap, and every read quorum overlaps every write quorum.
     pub quorums: (u8, u8, u8),
     /// The default durability of the keyspace.
     pub durability: Durability,
-    /// Share of writes that request the durability `os`.
+    /// Share of writes that are acknowledged without an fsync (durability `os`).
     pub weak_percent: u64,
     /// Share of writes that request a sloppy quorum.
     pub sloppy_percent: u64,
@@ -85,19 +85,19 @@ pub struct Plan {
     pub operations: u64,
     /// The maximum pause of a client between two requests.
     pub think_us: u64,
-    /// The maximum duration of the load phase.
+    /// The maximum duration of the phase in which clients send requests and faults are injected.
     pub load_us: u64,
-    /// The usual maximum delay of a message.
+    /// The maximum network delay of most messages. A few take up to five times as long.
     pub delay_us: u64,
-    /// The maximum delay of an entry of the epoch log.
+    /// The maximum delay with which the cluster's metadata log commits or delivers an entry.
     pub lag_us: u64,
     /// The approximate duration of an epoch.
     pub epoch_us: u64,
-    /// The maximum extra delay with which node 1 receives entries of the epoch log.
+    /// How far node 1 may lag behind the other nodes in receiving the cluster's metadata log.
     pub behind_us: u64,
-    /// The interval between heartbeats on a stream.
+    /// The interval between heartbeats on a connection between two nodes.
     pub idle_us: u64,
-    /// How long one machine is switched off; 0 if no machine is.
+    /// The duration of one long planned outage of a node, or 0 if the run has none.
     pub away_us: u64,
     /// The maximum clock skew.
     pub skew_ms: u64,
@@ -115,7 +115,8 @@ fn quorums(rng: &mut Rng, nodes: u64) -> (u8, u8, u8) {
     (n as u8, r as u8, w as u8)
 }
 
-/// Picks the workload. Each family of workloads has its own generator, so a new family changes nothing else in a plan.
+/// Picks the workload. Each family of workloads has its own random number generator, so adding a family does not change
+/// the other parameters that a seed produces.
 fn workload(seed: u64, rng: &mut Rng) -> Workload {
     let (plain, mut causal) = (rng.pick(Workload::PLAIN), Rng::new(seed, part::CAUSAL));
     let kind = if causal.chance(35) { causal.pick(Workload::CAUSAL) } else { plain };
@@ -125,13 +126,13 @@ fn workload(seed: u64, rng: &mut Rng) -> Workload {
     if Rng::new(seed, part::JOINED).chance(10) { Workload::Joins } else { kind }
 }
 
-/// Picks the share of sloppy writes. A cluster of three nodes usually has no fallback nodes, so its share is 0.
+/// Picks the share of writes with a sloppy quorum. It is 0 for three nodes, which usually leave no node to hold a hint.
 fn sloppy(seed: u64, nodes: u64) -> u64 {
     let share = Rng::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
     if nodes > 3 { share } else { 0 }
 }
 
-/// The limits of most runs. Anti-entropy is frequent enough that a short run has some sessions.
+/// The node settings of most runs. Anti-entropy is frequent enough to happen several times in a short run.
 fn usual_limits() -> Limits {
     Limits {
         deadline_default_ms: DEADLINE_MS,
@@ -171,13 +172,13 @@ fn gossip(rng: &mut Rng) -> GossipSettings {
 }
 
 impl Plan {
-    /// Derives the plan of a seed.
+    /// Derives all parameters of a simulation run from its seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, part::PLAN);
         let nodes = rng.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
         let mut faults = FaultSet::default();
-        // Ranges from no faults to almost all fault classes at once.
+        // The chance that each fault class is enabled, so that runs range from no faults to almost all classes at once.
         let share = rng.pick(&[0, 15, 30, 30, 50, 80]);
         for fault in Fault::ALL.iter().filter(|fault| !fault.has_own_rng()) {
             if rng.chance(share) {
@@ -238,13 +239,13 @@ impl Plan {
         .watchers()
     }
 
-    /// Whether timestamps alone decide between versions.
+    /// Whether the workload's keyspace resolves conflicts by timestamp alone (last write wins).
     pub(crate) fn last_write_wins(&self) -> bool {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes epochs end during the load, so that tombstone GC runs under faults. An epoch is long enough for nodes to
-    /// receive it before it ends. Some seeds also switch a machine off for days.
+    /// Makes the epoch advance while clients send requests, so that tombstone GC runs under faults. Each epoch lasts
+    /// long enough to reach the nodes. Some runs also switch a node off for days.
     fn epochs(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::EPOCHS);
         self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -269,7 +270,7 @@ impl Plan {
         let ways = some(&[Fault::Members, Fault::Kill, Fault::LogLag], 30).iter().fold(ways, FaultSet::with);
         self.faults = some(&GC_MACHINE_FAULTS, 15).iter().fold(ways, FaultSet::with);
         if self.faults.has(Fault::Members) {
-            // With more faults, the GC watermark would never advance between two membership changes.
+            // Drop most other faults, or tombstone GC would never make progress between two membership changes.
             let kills = self.faults.has(Fault::Kill);
             self.faults = FaultSet::default().with(Fault::Members);
             self.faults = if kills { self.faults.with(Fault::Kill) } else { self.faults };
@@ -286,7 +287,7 @@ impl Plan {
         self.load_us = 8_000 * MS;
         self.delay_us = rng.pick(&[1, 3]) * MS;
         self.epoch_us = rng.between(60, 160) * MS;
-        // In about half of these runs, node 1 is often one epoch behind the other nodes.
+        // In about half of the tombstone GC runs, node 1 is often one epoch behind the other nodes.
         self.behind_us = rng.pick(&[0, self.epoch_us]);
         self.lag_us = rng.pick(&[MS, self.epoch_us / 8, self.epoch_us / 4]);
         self.every_us = rng.between(500, 1_500) * MS;
@@ -315,8 +316,8 @@ impl Plan {
         self
     }
 
-    /// Enables quarantine in some seeds. The fault only affects uploaded plugins: data types and resolvers that merge
-    /// values.
+    /// Makes some runs quarantine the keyspace's plugin (stop it on all nodes). This only affects uploaded plugins:
+    /// CRDTs and resolvers that merge values.
     fn quarantine(mut self) -> Self {
         if Rng::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
@@ -333,7 +334,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Skip the later fault classes: a random number for each would change the plans of the regression seeds.
+            // Skip recently added fault classes: drawing a random number for each would change what the regression
+            // seeds simulate.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -378,8 +380,8 @@ impl Plan {
         self
     }
 
-    /// Limits anti-entropy messages to a few records in some seeds. Sessions then need many messages, as they do with
-    /// millions of records.
+    /// Limits anti-entropy messages to a few records in some runs. Comparing two replicas then takes many messages, as
+    /// it does with millions of records.
     fn pages(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::PAGES);
         if rng.chance(PAGES_PERCENT) {
@@ -460,7 +462,8 @@ impl Plan {
             durability: Durability::Sync,
             weak_percent: 0,
             sloppy_percent: 0,
-            // A killed coordinator loses the hints that it has not stored yet.
+            // Always crash nodes in this plan, because a crashed coordinator loses the hints that it has not stored
+            // yet.
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,
@@ -501,7 +504,7 @@ impl Plan {
         self.normalize()
     }
 
-    /// Returns the plan with a deliberate bug.
+    /// Returns this run's parameters with a deliberate bug to inject.
     #[must_use]
     pub fn with(mut self, mutation: Mutation) -> Self {
         self.mutation = Some(mutation);
@@ -531,7 +534,8 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // The retry of a write whose request id was evicted would create a second sibling.
+            // Keep the default capacity for request ids. If an id were evicted, a retry of its write would create a
+            // second sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

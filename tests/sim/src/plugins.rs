@@ -20,12 +20,13 @@ pub const UNION_PLUGIN: ResolverHash = ResolverHash([5; 32]);
 /// The resolver that merges on writes. The merged value is the sorted set of all numbers, and a delete is permanent.
 pub const JOIN_PLUGIN: ResolverHash = ResolverHash([6; 32]);
 
-/// The shadow plugin in runs that upload plugins. Its results are only compared, so it may return anything.
+/// The hash of the mock shadow plugin, which runs beside the real plugin only for comparison, and so may return
+/// anything.
 pub const SHADOW_PLUGIN: ResolverHash = ResolverHash([9; 32]);
-/// The result of every call of the shadow plugin as a data type.
+/// What the mock shadow (trial) plugin returns from every CRDT call.
 const SHADOW_OUTPUT: Bytes = Bytes::from_static(b"rival");
 
-/// The hash of a plugin's other version, which behaves identically.
+/// Each mock plugin has two versions that behave identically. Given the hash of one, returns the hash of the other.
 #[must_use]
 pub const fn other_version(plugin: ResolverHash) -> ResolverHash {
     ResolverHash([plugin.0[0] ^ VERSION_BIT; 32])
@@ -39,30 +40,31 @@ const fn first_version(plugin: ResolverHash) -> ResolverHash {
 /// The bit that distinguishes the hashes of a plugin's two versions.
 const VERSION_BIT: u8 = 0x80;
 
-/// The plugins of one node. The variant selects how they behave.
+/// The mock plugins of one simulated node. Each variant is one way to work or to fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum MockPlugins {
     #[default]
     Healthy,
-    /// Every call traps.
+    /// Every plugin call fails with a WebAssembly trap.
     Trap,
-    /// Every call exceeds its budget.
+    /// Every plugin call exceeds its execution budget.
     Budget,
-    /// Every result refers to a sibling that does not exist.
+    /// The conflict resolver always selects a sibling that does not exist.
     BadIndex,
-    /// Every result lacks one verdict.
+    /// The conflict resolver always returns an incomplete result.
     Short,
-    /// The resolver keeps the earliest write instead of the latest. Only a deliberate bug and the shadow plugin do
-    /// this.
+    /// The resolver keeps the earliest write instead of the latest. Only an injected bug and the shadow (trial) plugin
+    /// do this.
     Wrong,
 }
 
 impl MockPlugins {
-    /// The failures that a node must tolerate.
+    /// The plugin failures that a node must tolerate.
     pub const FAILURES: [Self; 4] = [Self::Trap, Self::Budget, Self::BadIndex, Self::Short];
 }
 
-/// Runs a shadow plugin that fails or disagrees on a resolved conflict, and asserts that the findings are consistent.
+/// Replays a resolved conflict on a shadow (trial) plugin that fails or disagrees, and asserts that the resulting
+/// comparison report is consistent.
 pub fn run_shadow(trial: &Trial) {
     let how = trial.bytes() % (1 + MockPlugins::FAILURES.len());
     let plugins = MockPlugins::FAILURES.get(how).copied().unwrap_or(MockPlugins::Wrong);
@@ -127,8 +129,8 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Injects the failures of a data type call, and returns whether `data_type` is the shadow plugin. Invalid verdicts
-    /// do not exist for data types, so only the shadow plugin fails in those modes.
+    /// Returns whether `data_type` is the shadow (trial) plugin, or an injected failure of the CRDT call. The modes
+    /// that return invalid resolver results make only the shadow fail, because CRDTs have no such results.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

@@ -22,7 +22,8 @@ impl Plan {
 }
 
 impl World {
-    /// Restarts the next machine with the new release. The leader then raises the level if all members support it.
+    /// Restarts one more node with the new release. The Raft leader then raises the cluster's feature level if all
+    /// members support it.
     pub(crate) fn upgrade(&mut self) {
         let old = self.sim.present().find(|machine| machine.level < LEVEL).map(|machine| machine.id);
         if let Some(id) = old {

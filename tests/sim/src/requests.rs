@@ -1,4 +1,4 @@
-//! Routes client requests to nodes, and each reply to the client that has its ticket.
+//! Routes the requests of simulated clients to nodes, and each reply back to the client that waits for it.
 
 use crate::drops::is_temp_write;
 use crate::invariants::Replied;
@@ -13,7 +13,7 @@ use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::request::Request;
 
 impl World {
-    /// Passes a request to a node immediately, or when the node's pause ends.
+    /// Passes a request to a node immediately. If the node is suspended, the request waits until the node resumes.
     pub(crate) fn submit(&mut self, node: NodeId, ticket: Ticket, request: Request) {
         if self.sim.machine(node).paused_until > self.sim.now_us {
             self.submit_soon(node, ticket, request);
@@ -22,7 +22,8 @@ impl World {
         }
     }
 
-    /// Passes a request to a node after the current step, or when the node's pause ends.
+    /// Queues a request for a node as a separate simulator event. If the node is suspended, the request waits until the
+    /// node resumes.
     pub(crate) fn submit_soon(&mut self, node: NodeId, ticket: Ticket, request: Request) {
         let after_us = self.sim.machine(node).paused_until.saturating_sub(self.sim.now_us);
         self.local(node, after_us, Local::Input(Box::new(Input::Client { ticket, request })));

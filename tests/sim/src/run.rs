@@ -12,17 +12,16 @@ use mks_logic::model::id::NodeId;
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
-/// The maximum number of runs that shrinking may try.
+/// The maximum number of runs that the simulator tries while it minimizes a failing run.
 const SHRINK_RUNS_MAX: usize = 200;
 
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The name of the invariant.
     pub invariant: &'static str,
     /// A description of what the invariant found.
     pub text: String,
-    /// The true time of the violation.
+    /// When the invariant was violated, on the simulator's global clock.
     pub at_us: u64,
 }
 
@@ -30,17 +29,17 @@ pub struct Violation {
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub runs: u64,
-    /// Simulated time, without skipped time.
+    /// The simulated duration, without the idle periods that the simulator jumped over.
     pub simulated_us: u64,
     /// The part of the simulated time in which clients sent requests.
     pub load_us: u64,
-    /// The number of inputs that nodes processed.
+    /// The number of messages, requests, timer ticks and other inputs that nodes processed.
     pub steps: u64,
     /// The number of successful operations.
     pub good: u64,
     /// The number of failed operations.
     pub bad: u64,
-    /// The number of operations in the checked histories.
+    /// The number of recorded client operations that the invariants checked.
     pub checked: u64,
     /// The number of injected faults, by class.
     pub faults: BTreeMap<Fault, u64>,
@@ -68,17 +67,17 @@ impl Report {
 /// The result of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The first violation, if any.
+    /// The first violation of an invariant, if any.
     pub violation: Option<Violation>,
     pub report: Report,
-    /// The hash of the trace.
+    /// A hash of the run's event trace, which is equal for identical runs.
     pub hash: u64,
-    /// The last lines of the trace, if they were kept.
+    /// The last lines of the run's event trace, if the caller asked to keep them.
     pub lines: Vec<String>,
     pub history: Vec<Event>,
 }
 
-/// Runs a plan from beginning to end, or to its first violation.
+/// Runs one simulation to its end, or until an invariant is violated.
 #[must_use]
 pub fn run(plan: &Plan, keep: Retention) -> Outcome {
     let mut world = World::new(plan.clone(), keep);
@@ -119,14 +118,13 @@ fn load(world: &mut World) {
 /// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.heal();
-    // Failure detection, reconnects and deadlines need some time. Clocks that were ahead need none, because new writes
-    // get higher timestamps.
+    // Wait for failure detection, reconnects and request deadlines. Clocks that were ahead need no wait, because new
+    // writes get higher timestamps anyway.
     let recovery_ms = DEADLINE_MS + world.sim.plan.gossip.announce_period_ms;
     world.advance((recovery_ms + 500) * MS);
     let moves = world.sim.plan.moves();
     if world.sim.plan.faults.has(Fault::BitFlip) {
-        // Wait for one full scrub. The loop below then waits until the corrupt records are restored from the other
-        // owners.
+        // Wait until the background disk check (scrub) has read every record once, and so has found all corruption.
         world.advance(world.sim.plan.limits.scrub_period_ms * MS);
     }
     let restores = |sim: &SimState| {
@@ -148,7 +146,7 @@ fn liveness(world: &mut World) {
             if world.violation.is_some() {
                 return;
             }
-            // Let background repair drain first, because it can fill the short disk queues of some plans.
+            // Let background repair finish first, because it can fill the very short disk queues of some runs.
             world.advance(20 * MS);
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
             world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
@@ -164,7 +162,8 @@ fn liveness(world: &mut World) {
     }
     world.advance((DEADLINE_MS + 200) * MS);
     if moves || workload.is_merged() {
-        // An unacknowledged write leaves no hints for new owners, so only anti-entropy brings it to them.
+        // Run anti-entropy: an unacknowledged write leaves no hints, so nothing else brings it to a partition's new
+        // replicas.
         world.repair_all(&nodes);
     }
     if workload.is_merged() {
@@ -178,7 +177,7 @@ fn liveness(world: &mut World) {
     }
 }
 
-/// The time limit for tombstone GC to reach an epoch, counted from the start of the second epoch after it.
+/// How long tombstone GC may take to purge the tombstones of an epoch, once the cluster is two epochs further.
 const GC_MS_MAX: u64 = 30_000;
 
 /// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their
@@ -189,7 +188,7 @@ fn await_gc(world: &mut World) {
         world.advance(100 * MS);
     }
     world.sim.gc_goal = Some(goal);
-    // Plans with long retry intervals need more time.
+    // Give tombstone GC more time in runs with long retry intervals.
     let gc_ms_max = GC_MS_MAX.max(50 * world.sim.plan.limits.move_retry_ms);
     let until = world.sim.now_us + gc_ms_max * MS;
     while world.sim.pending_gc().is_some() && world.violation.is_none() && world.sim.now_us < until {
@@ -220,7 +219,7 @@ pub fn shrink(plan: &Plan, begin: &Reduction) -> Reduction {
     }
 }
 
-/// Returns reductions that each make the plan one step smaller.
+/// Returns the next candidates for minimizing a failing run. Each has fewer faults, requests or nodes.
 fn smaller(plan: &Plan, reduction: &Reduction) -> Vec<Reduction> {
     let mut all = Vec::new();
     let without = |faults: FaultSet| Reduction { without: faults, ..reduction.clone() };

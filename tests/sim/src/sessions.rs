@@ -18,18 +18,18 @@ use mks_logic::protocol::session::{KEYS_MAX, Session};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Share of the last-write-wins runs that use sessions.
+/// Share of the last-write-wins runs in which clients use session tokens (read-your-writes).
 const SESSIONS_PERCENT: u64 = 25;
-/// The tickets of the session reads with R = 1.
+/// The request numbers (tickets) that are reserved for reads with R = 1 that test session tokens.
 pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
 
-/// The sessions of a run.
+/// The read-your-writes sessions of all simulated clients.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     rng: Rng,
-    /// Indexed by client; empty in runs without sessions.
+    /// The session of each client. Empty in runs without session tokens.
     clients: Vec<SessionClient>,
-    /// Indexed by ticket, relative to the start of `TICKETS`.
+    /// All reads that tested a session token, in the order of their request numbers.
     reads: Vec<SessionRead>,
 }
 
@@ -50,7 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return.
     pub promised: Hlc,
-    /// When the read began, the GC watermark on every node covered `promised`.
+    /// Whether, when the read began, every node allowed tombstone GC to purge the oldest version that the read may
+    /// return.
     pub below_watermark: bool,
 }
 
@@ -61,7 +62,7 @@ impl Sessions {
         Self { rng, clients: vec![SessionClient::default(); count], reads: Vec::new() }
     }
 
-    /// The token that a client sends with its requests.
+    /// The session token that a client sends with its requests, if the run uses sessions.
     pub(crate) fn token(&self, client: usize) -> Option<Box<Session>> {
         self.clients.get(client).map(|client| Box::new(client.token.clone()))
     }
@@ -102,7 +103,7 @@ impl World {
         let (sim, Sessions { rng, clients, reads }) = (&self.sim, &mut self.sessions);
         let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };
         let session = &mut clients[client];
-        // Pages add no keys to a token.
+        // Range reads and scans do not update the session token.
         if !matches!(pending.request.operation, Operation::List(_)) {
             for (event, reply) in answers {
                 session.note(&sim.keys[sim.history.events[*event].key], reply, &sim.plan);

@@ -19,20 +19,20 @@ pub enum Phase {
     Safety,
     /// Faults have ended, and the cluster recovers.
     Recovery,
-    /// All requests must succeed.
+    /// The final phase of a run: the cluster has recovered, and all requests must succeed.
     Liveness,
 }
 
 /// The state of a run that invariants can inspect.
 #[derive(Debug)]
 pub struct SimState {
-    /// Simulated true time, in microseconds.
+    /// The simulator's global clock, which has no skew or drift, in microseconds.
     pub now_us: u64,
     pub plan: Plan,
     pub phase: Phase,
-    /// Indexed by node id minus 1.
+    /// The simulated servers, indexed by node id minus 1.
     pub machines: Vec<Machine>,
-    /// The epoch log.
+    /// The simulated Raft log of cluster metadata.
     pub log: Log,
     /// The cluster state at the start of the run.
     pub initial_state: Arc<State>,
@@ -41,7 +41,7 @@ pub struct SimState {
     pub history: History,
     /// The number of requests without a reply at the end of the run.
     pub waiting: usize,
-    /// The number of watchers that did not catch up after the faults.
+    /// The number of watching clients that had not received all changes in time after the faults ended.
     pub watchers_behind: usize,
     /// A member was declared dead, so the data on its disk counts as lost.
     pub node_lost: bool,
@@ -49,11 +49,11 @@ pub struct SimState {
     pub many_ahead: bool,
     /// The lowest W that a keyspace of the workload has had.
     pub w_min: u8,
-    /// The part of `now_us` that was skipped without any event.
+    /// The total idle time that the simulator jumped over, which `now_us` includes.
     pub skipped_us: u64,
     /// The timestamp of the latest purged tombstone, by index into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// The epoch that the GC watermark of every partition must reach at the end of the run.
+    /// The epoch up to which tombstone GC must have processed every partition at the end of the run.
     pub gc_goal: Option<Epoch>,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
@@ -107,7 +107,8 @@ impl SimState {
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // Compare only the membership changes, because other entries are appended all the time.
+            // Compare only the number of applied membership changes, because the metadata log keeps growing with other
+            // entries.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
                 return Err(format!("{} still moves {moves:?}", machine.id));

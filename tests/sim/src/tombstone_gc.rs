@@ -22,8 +22,8 @@ use std::cmp::Reverse;
 const CALM_EPOCH_US: u64 = 1_000 * MS;
 
 impl SimState {
-    /// Describes the tombstone GC work that remains before `gc_goal` is reached and purged. Returns `None` if no work
-    /// remains.
+    /// Describes what tombstone GC must still do to purge all tombstones up to the epoch `gc_goal`. Returns `None` if
+    /// no work remains.
     #[must_use]
     pub fn pending_gc(&self) -> Option<String> {
         let (state, goal) = (&self.log.state, self.gc_goal?);
@@ -50,7 +50,8 @@ impl SimState {
 }
 
 impl World {
-    /// Advances the epoch and schedules the next advance. Stops when the run has set its goal for tombstone GC.
+    /// Advances the epoch and schedules the next advance. Stops at the end of a run, when the simulator only waits for
+    /// tombstone GC to catch up.
     pub(crate) fn epoch(&mut self) {
         if self.sim.gc_goal.is_some() {
             return;
@@ -97,8 +98,8 @@ impl World {
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
     }
 
-    /// For [`Mutation::PurgeEarly`]: purges the tombstones of an epoch as soon as the node sees that the epoch is
-    /// closed.
+    /// For [`Mutation::PurgeEarly`]: purges the tombstones of an epoch as soon as the epoch accepts no more writes,
+    /// without waiting for the replicas to agree.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
         if self.sim.plan.mutation != Some(Mutation::PurgeEarly) || self.machine(id).purged_early >= watermark.epoch {
@@ -111,12 +112,13 @@ impl World {
         }
     }
 
-    /// For [`Mutation::EpochAlone`]: purges all tombstones up to the watermark's epoch, whatever their timestamps are.
+    /// For [`Mutation::EpochAlone`]: selects the tombstones to purge by their epoch alone, whatever their timestamps
+    /// are.
     fn purge_by_epoch(&mut self, id: NodeId, purge: &Purge) -> GcOutcome {
         let blind = Purge { watermark: Watermark { clock: Hlc(u64::MAX), ..purge.watermark }, ..purge.clone() };
         let outcome = self.gc_work(id, &GcWork::Purge(blind));
-        // Store the correct watermark as the purge's progress, because the bug only concerns the selection of
-        // tombstones.
+        // Record the purge's progress with the correct epoch and timestamp, because the injected bug only affects which
+        // tombstones are purged.
         let mark = vec![tombstones::mark(purge.partition, purge.watermark)];
         if matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(mark, Durability::Os);
@@ -124,7 +126,8 @@ impl World {
         outcome
     }
 
-    /// For [`Mutation::ClosedTaken`]: stores a late write from a closed epoch, which the node itself refuses.
+    /// For [`Mutation::ClosedTaken`]: stores a delayed write that the node itself refuses, because tombstone GC has
+    /// closed the write's epoch.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
         let Message::Write { key, version, superseded, fresh: false, durability, .. } = message else { return };
         let state = &self.sim.machine(id).state;
@@ -151,7 +154,8 @@ impl World {
         self.commit_soon(id);
     }
 
-    /// For [`Mutation::RidEarly`]: reports that a node has deleted its moved partitions, whether it has or not.
+    /// For [`Mutation::RidEarly`]: reports that a node has deleted the partitions that it no longer owns, whether it
+    /// has or not.
     pub(crate) fn rid_early(&mut self, id: NodeId) {
         let state = &self.sim.machine(id).state;
         if self.sim.plan.mutation == Some(Mutation::RidEarly) && state.is_leftover(id) && state.change.is_none() {

@@ -6,12 +6,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// How much of the trace is recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Retention {
-    /// The fastest setting.
+    /// Records no trace, which is fastest.
     #[default]
     Nothing,
-    /// Only a hash of all lines.
+    /// Keeps only a hash of the trace, to compare runs.
     Hash,
-    /// The hash, and up to this number of the last lines.
+    /// Keeps a hash of the whole trace, and up to this number of its last lines.
     Lines(usize),
 }
 
@@ -19,7 +19,7 @@ pub enum Retention {
 pub struct Trace {
     keep: Retention,
     hash: DefaultHasher,
-    /// The last lines, oldest first.
+    /// The last lines of the trace, oldest first.
     pub lines: VecDeque<String>,
 }
 
@@ -29,7 +29,7 @@ impl Trace {
         Self { keep, ..Self::default() }
     }
 
-    /// Appends a line. `line` is not called if nothing is recorded.
+    /// Appends a line to the trace. The closure that formats the line is not called if tracing is off.
     pub fn line(&mut self, at_us: u64, line: impl FnOnce() -> String) {
         if self.keep == Retention::Nothing {
             return;
@@ -44,14 +44,14 @@ impl Trace {
         }
     }
 
-    /// The hash of all lines, which is equal for identical runs.
+    /// The hash of the whole trace, which is equal for identical simulation runs.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash.finish()
     }
 }
 
-/// Shortens a line by removing default values and repeated prefixes.
+/// Shortens a trace line by removing default values and repeated prefixes.
 fn short(line: &str) -> String {
     const NOISE: [(&str, &str); 11] = [
         ("Key { keyspace: k2, partition_key: b", ""),
@@ -69,8 +69,8 @@ fn short(line: &str) -> String {
     without_zeros(&NOISE.iter().fold(line.to_owned(), |line, (long, short)| line.replace(long, short)))
 }
 
-/// Replaces long runs of zeros with their count. Digest lists have about 1,000 buckets, and a short run fills only a
-/// few.
+/// Shortens a trace line by replacing many consecutive zeros with their count. Anti-entropy messages list about 1,000
+/// hashes, and most are zero in a short simulation.
 fn without_zeros(line: &str) -> String {
     const ZERO: &str = "0, ";
     let mut short = String::with_capacity(line.len());

@@ -12,21 +12,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const COUNTER_PLUGIN: ResolverHash = ResolverHash([3; 32]);
 pub const SET_PLUGIN: ResolverHash = ResolverHash([4; 32]);
 
-/// A node id and an incarnation.
+/// A CRDT actor: a node id and that node's incarnation (start number).
 type Actor = (u64, u64);
 
-/// The operations of each actor, in order. A merge keeps the longer list.
+/// A mock counter CRDT that lists the operations of each actor in order. A merge keeps each actor's longer list.
 #[derive(Default)]
 struct Counter(BTreeMap<Actor, Vec<u64>>);
 
-/// The elements with the dots of their adds, and a version vector with the latest add of each actor.
+/// A mock observed-remove set: each element with the id (dot) of its add, and a version vector with the latest add of
+/// each actor.
 #[derive(Default)]
 struct Set {
     elements: BTreeSet<(u64, Actor, u64)>,
     seen: BTreeMap<Actor, u64>,
 }
 
-/// Joins `states` and applies an operation to the result.
+/// Merges the CRDT `states`, and applies an operation to the result.
 ///
 /// # Errors
 /// If a state or the operation is malformed.
@@ -51,7 +52,7 @@ pub fn apply(plugin: ResolverHash, dot: Dot, states: &[Bytes], operation: &[u8])
     Ok(NewState { state, reply: None })
 }
 
-/// Merges states into one state.
+/// Merges several states of a mock CRDT into one.
 ///
 /// # Errors
 /// If a state is malformed.

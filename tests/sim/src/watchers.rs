@@ -23,17 +23,17 @@ use mks_logic::protocol::watch::{Cursor, Poll, Polled, Since};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Share of the eligible runs that have watchers.
+/// Share of runs in which clients watch keys, among the runs whose faults and limits allow watches.
 const WATCHED_PERCENT: u64 = 30;
 const WATCHERS: usize = 3;
-/// The tickets of polls.
+/// The request numbers (tickets) that are reserved for the polls of watching clients.
 pub(crate) const TICKETS: Range<u64> = 1 << 61..1 << 62;
 /// After the faults, watchers must be up to date within this time.
 const CATCH_UP_MS: u64 = 20_000;
 
 impl Plan {
-    /// Adds watchers to some seeds. Seeds with resolver faults get none, because a copy would keep the unresolved
-    /// siblings.
+    /// Adds watching clients to some runs. Runs with resolver faults get none, because a client's copy of the watched
+    /// keys would keep unresolved siblings.
     pub(crate) fn watchers(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::WATCHERS);
         let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
@@ -52,22 +52,22 @@ impl Plan {
 pub(crate) struct Watcher {
     rng: Rng,
     subscription: Subscription,
-    /// The progress of each poll of the subscription.
+    /// The polling progress of each watched partition.
     partitions: Vec<Progress>,
     last_ticket: Ticket,
     /// The cursors in the last resume token that reached the client.
     token: Vec<Poll>,
-    /// The watched keys by engine key.
+    /// The client's local copy of the watched records, by storage key.
     copy: BTreeMap<Vec<u8>, Listed>,
 }
 
-/// The polls of one watched partition.
+/// Tracks a watching client's polls for changes in one partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// The poll that is scheduled or sent. Answers with other tickets are ignored.
+    /// The request number of the poll that is scheduled or in flight. Answers to other polls are ignored.
     ticket: Option<Ticket>,
     sent_us: u64,
-    /// When the watcher sent the last poll that left no change unread.
+    /// When the watching client sent its latest poll that returned all outstanding changes.
     current_us: u64,
 }
 
@@ -97,7 +97,8 @@ impl Watcher {
         }
     }
 
-    /// Passes an answer to the subscription, and its notices to the client.
+    /// Processes a replica's answer to a poll for changes, and delivers the resulting notifications to the watching
+    /// client.
     fn answered(&mut self, now_us: u64, index: usize, mut polled: Polled, mutation: Option<Mutation>) {
         if let Some(notice) = self.subscription.tick(now_us) {
             self.receive(notice);
@@ -142,14 +143,14 @@ impl World {
         }
     }
 
-    /// Schedules the polls that a watcher's subscription wants to read.
+    /// Schedules a poll for each partition whose changes a watching client needs to read next.
     fn read_after(&mut self, number: usize, after_us: u64) {
         while let Some(index) = self.watchers[number].subscription.next_read() {
             self.poll_after((number, index), after_us);
         }
     }
 
-    /// Schedules a poll under a new ticket, which cancels the earlier ticket of that partition.
+    /// Schedules a poll for changes in one watched partition. It replaces any earlier poll of that partition.
     fn poll_after(&mut self, (number, index): (usize, usize), after_us: u64) -> Ticket {
         let watcher = &mut self.watchers[number];
         watcher.last_ticket.0 += WATCHERS as u64;
@@ -159,7 +160,7 @@ impl World {
         ticket
     }
 
-    /// The watcher and the index of the poll that have this ticket.
+    /// Finds the watching client and the watched partition to which a poll's request number (ticket) belongs.
     fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
         let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
         self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))
@@ -205,8 +206,8 @@ impl World {
         }
     }
 
-    /// Lets the owners converge and the watchers catch up. Then checks each watcher's copy as if it were the reply to a
-    /// scan.
+    /// Lets the replicas converge and the watching clients catch up. Then checks each client's copy of the watched keys
+    /// as if it were the reply to a scan.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
         if self.watchers.is_empty() || self.sim.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();

@@ -37,12 +37,12 @@ pub(crate) enum Event {
         from: NodeId,
         to: NodeId,
         connection: u32,
-        /// The boot id of the receiver at the time of sending.
+        /// Identifies the receiver's process at the time of sending, to detect a restart before the message arrives.
         boot_id: u128,
         clock: Clocks,
         frame: Frame,
     },
-    /// A write arrives long after its stream broke.
+    /// A write reaches a replica long after its connection broke.
     Late {
         from: NodeId,
         to: NodeId,
@@ -50,7 +50,7 @@ pub(crate) enum Event {
         clock: Clocks,
         message: Box<Message>,
     },
-    /// The sender notices that its stream broke.
+    /// A sending node notices that its connection to a peer broke.
     Broken {
         from: NodeId,
         to: NodeId,
@@ -71,25 +71,25 @@ pub(crate) enum Event {
         boot_id: u128,
         what: Local,
     },
-    /// A node receives the entries of the epoch log before the index `upto`.
+    /// A node receives the cluster's metadata log up to, but excluding, the index `upto`.
     Deliver {
         node: NodeId,
         upto: usize,
     },
     Propose(Box<Entry>),
-    /// The leader of the epoch log proposes the entry that is due.
+    /// The Raft leader proposes the log entry that begins the next change of members or replicas, if one is waiting.
     Lead,
-    /// Every stream sends a heartbeat.
+    /// Every node sends a heartbeat on each of its connections.
     Idle,
     /// The client with this index sends its next request.
     Client(usize),
-    /// The watcher with this ticket sends a poll, unless the ticket was cancelled.
+    /// A watching client polls for changes, unless a newer poll has replaced this one.
     Poll(Ticket),
     Start {
         node: NodeId,
     },
     Fault(Fault),
-    /// The epoch timer fires.
+    /// The periodic timer that advances the cluster's epoch fires.
     Epoch,
     /// All clocks skip this many microseconds, in which nothing happens.
     SkipTime(u64),
@@ -136,7 +136,7 @@ impl Ord for Timed {
     }
 }
 
-/// Returns a key of the second keyspace that is in the same partition as `key`.
+/// Returns a key that is in the same partition as `key`, but in the run's second keyspace.
 fn neighbour_key(key: &Key) -> Key {
     let partition = key.place(PARTITION_BITS).partition;
     let name = |i: u64| [&key.partition_key, format!(" beside {i}").as_bytes()].concat().into();
@@ -151,7 +151,7 @@ pub struct World {
     pub clients: Clients,
     pub report: Report,
     pub trace: Trace,
-    /// The first violation, which ends the run.
+    /// The first violation of an invariant, which ends the run.
     pub violation: Option<Violation>,
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
@@ -166,7 +166,7 @@ pub struct World {
 }
 
 impl World {
-    /// Creates a formed cluster whose processes have just started.
+    /// Creates a simulated cluster in which all nodes have joined and have just started.
     #[must_use]
     pub fn new(plan: Plan, keep: Retention) -> Self {
         let initial_state = log::begin(&plan);
@@ -265,7 +265,7 @@ impl World {
         }
     }
 
-    /// The plugins of a node that has no injected fault.
+    /// The mock plugins that a node runs while no plugin fault is active.
     pub(crate) fn healthy_plugins(&self, id: NodeId) -> MockPlugins {
         let wrong = self.sim.plan.mutation == Some(Mutation::WrongWinner) && id == NodeId(1);
         if wrong { MockPlugins::Wrong } else { MockPlugins::Healthy }
@@ -314,8 +314,8 @@ impl World {
         }
     }
 
-    /// Sends a request to a node and waits for the reply. `observed` has the values that the writer of each part has
-    /// seen.
+    /// Sends a request to a node and waits for the reply. For each written key, `observed` has the values that the
+    /// client had seen.
     pub fn send_and_wait(&mut self, node: NodeId, (request, observed): (Request, Vec<Observed>)) {
         let ticket = self.clients.register(None, node, (request.clone(), observed), &mut self.sim);
         self.step(node, Input::Client { ticket, request });
@@ -440,7 +440,8 @@ impl World {
         }
     }
 
-    /// Passes one input to a node, checks the invariants, and executes the node's effects.
+    /// Passes one input to a node, checks the invariants, and carries out the node's outputs, such as sends and disk
+    /// writes.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let now_us = self.sim.now_us;
         if self.sim.machine(id).node.is_some() {
@@ -455,7 +456,7 @@ impl World {
         node.step(now, input, &machine.plugins, &mut effects);
         let late = if self.sim.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
         let next = node.next_wake();
-        // An overdue tick is scheduled for the current time, so that simulated time never goes back.
+        // An overdue timer fires at the current time, so that simulated time never goes back.
         machine.wake_us = next.map_or(u64::MAX, |mono| (machine.when(mono) + late).max(now_us));
         self.check(|invariant, sim| invariant.after_step(sim, id, &effects));
         for effect in effects.drain(..) {
@@ -487,7 +488,7 @@ impl World {
         }
     }
 
-    /// Crashes the process shortly after `delay`, as the real event loop does after a fatal store error. Earlier
+    /// Crashes a simulated node shortly after `delay`, as a real node exits after a fatal storage error. Earlier
     /// replies may still be sent.
     pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
         let after = self.rng.between(delay, delay + 5 * MS);

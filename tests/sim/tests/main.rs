@@ -8,7 +8,7 @@ use mks_tests_sim::trace::Retention;
 
 /// The number of fixed seeds in each test run. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
-/// The number of seeds that depend on the commit. `SIM_SEEDS` overrides it.
+/// The number of additional seeds, which differ for each git commit. `SIM_SEEDS` overrides it.
 const FRESH: u64 = 2_000;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
@@ -27,8 +27,8 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{name}={text:?}: {error}")))
 }
 
-/// The first fresh seed. It is derived from the commit, so all test runs of a commit use the same seeds. Outside a git
-/// repository, it is derived from the clock.
+/// The first of the seeds that vary between git commits. All test runs of one commit use the same seeds. Outside a git
+/// repository, the seed comes from the clock.
 fn fresh() -> u64 {
     let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
     let commit =
@@ -36,7 +36,7 @@ fn fresh() -> u64 {
     commit.unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())) << 24
 }
 
-/// Runs a plan. On a violation, shrinks the run and panics with its trace.
+/// Runs one simulation. If an invariant is violated, minimizes the failing run and panics with its trace.
 fn must_hold(plan: &Plan, reduction: &Reduction) -> Report {
     let outcome = run(&plan.clone().reduce(reduction), Retention::Nothing);
     let Some(violation) = outcome.violation else { return outcome.report };

@@ -31,14 +31,15 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // The reply to a retry may describe a write that a power cut or a purge has since removed.
+            // Skip a write that a power cut or tombstone GC may have removed: the reply to a retry can still
+            // acknowledge it.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // A record that was corrupted later counts as stored.
+                // If the simulator corrupted the record on this disk, assume that the replica had stored the write.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }
@@ -49,7 +50,8 @@ impl Invariant for Acks {
             let keeps = |disk: &crate::disk::Disk| disk.hints(synced).iter().any(|hint| hint.written == *written);
             let others = sim.machines.iter().filter(|machine| !owners.contains(&machine.id));
             if sim.log.state.changes > 0 {
-                // After a membership change, the acknowledging nodes may have moved the write, so count all machines.
+                // After a membership change, the write may have moved to other replicas, so count its copies on all
+                // nodes.
                 let any = |machine: &&Machine| holds(&machine.disk) || *hints > 0 && keeps(&machine.disk);
                 let there = sim.machines.iter().filter(any).count();
                 if there < usize::from(sim.w_min) && !sim.node_lost {

@@ -1,9 +1,9 @@
-//! Checks the views of the counter and set CRDTs against the history.
+//! Checks the reads of the counter and set CRDTs against the history of client operations.
 //!
 //! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
 //! - A set contains each acknowledged element that no client removed.
 //! - An element stays removed if the remove began after the add was acknowledged.
-//! - While a plugin is quarantined, nodes submit no calls for its keyspace.
+//! - While a plugin is quarantined (stopped on all nodes), no node calls it for its keyspace.
 //!
 //! Operations and elements are unique. An unacknowledged operation may take effect at any time after it began, or
 //! never.
@@ -52,14 +52,14 @@ impl Invariant for DataTypes {
 /// The start time of an operation, and the time of its acknowledgement.
 type Interval = (TimeUs, Option<TimeUs>);
 
-/// The adds and removes of one key, by element.
+/// The client operations that added or removed each element of one CRDT.
 #[derive(Default)]
 struct Updates {
     adds: BTreeMap<u64, Interval>,
     removes: BTreeMap<u64, Vec<Interval>>,
 }
 
-/// Returns each view that the history cannot explain, with the reason.
+/// Returns each CRDT read whose result no order of the recorded operations explains, with the reason.
 fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut updates: BTreeMap<usize, Updates> = BTreeMap::new();
     for event in events {

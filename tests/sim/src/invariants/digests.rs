@@ -1,5 +1,5 @@
-//! Checks that a node's incrementally updated digests equal the digests recomputed from its records, despite any
-//! crashes.
+//! Checks that the anti-entropy hashes (digests) that a node updates incrementally equal those recomputed from its
+//! records, despite any crashes.
 
 use super::{Invariant, Verdict};
 use crate::machine::Machine;
@@ -16,8 +16,8 @@ impl Invariant for Digests {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip disks with a corrupt record. The recomputed digests omit that record, but the stored digests include it
-        // until the scrub finds it.
+        // Skip disks with a corrupt record. Recomputed hashes omit that record, but the stored hashes include it until
+        // the background disk check (scrub) finds it.
         let is_intact = |machine: &&Machine| machine.node.is_some() && !machine.disk.is_flipped();
         for machine in sim.machines.iter().filter(is_intact) {
             let copies = machine.state.all_copies_max().collect();

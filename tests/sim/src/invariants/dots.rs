@@ -1,6 +1,7 @@
-//! Checks that a dot always identifies the same write: the same value with the same timestamp.
+//! Checks that a dot (the unique id of a version) always identifies the same value with the same timestamp.
 //!
-//! In a causal keyspace, each key has its own dots, and a write may get a new timestamp under the same dot.
+//! In a keyspace that keeps siblings, each key has its own dots, and a write may get a new timestamp under the same
+//! dot.
 
 use super::{Invariant, Verdict, write_of};
 use crate::sim_state::SimState;

@@ -1,4 +1,4 @@
-//! Checks that after recovery no node has a record, a digest or a hint of a dropped keyspace.
+//! Checks that after recovery no node has a record, an anti-entropy hash or a hint of a dropped keyspace.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;

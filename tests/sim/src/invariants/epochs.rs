@@ -1,8 +1,8 @@
-//! Checks the epoch log and the epoch fence.
+//! Checks the epoch log (the Raft log of cluster metadata), and that replicas reject writes from old epochs.
 //!
-//! - Nodes that have applied the same entries have the same state.
-//! - The epoch of a process never decreases.
-//! - No owner accepts a fresh write that is more than one epoch old.
+//! - Nodes that have applied the same entries have the same cluster state.
+//! - The epoch of a running node never decreases.
+//! - No replica accepts a client's write that is more than one epoch old.
 
 use super::{Invariant, Verdict, write_of};
 use crate::sim_state::SimState;
@@ -16,12 +16,12 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
-    /// The cluster state, by the number of applied entries.
+    /// The expected cluster state after each number of applied log entries.
     states: BTreeMap<usize, Arc<State>>,
     /// The latest epoch of each process. After a power cut, the next process may start from an earlier epoch.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch in which each attempt of a write began. The timestamp distinguishes the attempts of one dot. The key
-    /// is needed because each key of a causal keyspace has its own dots.
+    /// The epoch in which each attempt of a write began, by key, dot (version id) and timestamp. The timestamp
+    /// distinguishes attempts, and dots of different keys can be equal.
     began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
@@ -49,7 +49,7 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // Skip writes without a dot, because two of them may have the same timestamp.
+            // Skip writes that have no dot (version id) yet, because their timestamps alone may not tell them apart.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }

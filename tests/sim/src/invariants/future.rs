@@ -1,14 +1,14 @@
-//! Checks that a single wall clock that is far ahead does not pull the hybrid clock of any node ahead.
+//! Checks that one wall clock that is far ahead does not pull the hybrid logical clock of any node ahead.
 //!
-//! The check stops when a second machine has been ahead, because an isolated node cannot see that the first clock was
-//! corrected.
+//! The check stops once the wall clocks of two nodes have been ahead. An isolated node may not have
+//! noticed that the first of these clocks was corrected.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 
-/// An upper bound on the combined offset from skew, drift and jumps.
+/// An upper bound on how far injected skew, drift and jumps together can move a wall clock.
 const USUAL_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]

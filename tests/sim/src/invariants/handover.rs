@@ -39,10 +39,10 @@ impl Invariant for Handover {
     }
 
     fn recovered(&mut self, sim: &SimState) -> Verdict {
-        // With the short disk queues of some plans, owners may refuse a hint repeatedly.
+        // In runs with very short disk queues, an overloaded replica may refuse a hint repeatedly.
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
-            // A tombstone superseded the write and was then purged.
+            // Skip a write that was later deleted, if tombstone GC has already removed the tombstone.
             if sim.is_purged(*key, *written) {
                 continue;
             }

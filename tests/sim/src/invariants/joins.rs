@@ -1,4 +1,4 @@
-//! Checks keyspaces whose owners merge values on writes.
+//! Checks keyspaces whose replicas merge each written value into the stored value.
 //!
 //! - A quorum read returns every value that was acknowledged before the read began.
 //! - At the end, all owners of a key store identical bytes, which contain all acknowledged values.
@@ -40,7 +40,8 @@ impl Invariant for Joins {
                 let wrong = wrong(&events, &shown, (read.began, ended), read.began < lenient_until);
                 wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
             }
-            // Short disk queues also reject anti-entropy jobs, so the owners may not converge.
+            // Skip runs with very short disk queues: they also reject anti-entropy work, so the replicas may not
+            // converge.
             if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
                 equal(sim, key, &events)?;
             }
@@ -62,10 +63,12 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
-/// Returns why the history cannot explain a read of the values `there` between `began` and `ended`.
+/// Checks a read that ran from `began` to `ended` and returned the values `there`. Returns the reason if the recorded
+/// writes cannot explain that result.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // Without a working resolver, later writes remain as siblings of the tombstone that replaced the earlier values.
+    // Once a delete has begun, a read may be empty. While the resolver plugin fails, the read may also return later
+    // writes, which remain as siblings of the tombstone.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

@@ -16,7 +16,8 @@ impl Invariant for Levels {
     fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
         let machine = sim.machine(node);
         let (level, supported) = (machine.state.level, machine.level);
-        // The level does not wait for members that were declared dead.
+        // Exempt members that were declared dead: the cluster raises its feature level without waiting for their
+        // upgrade.
         if level > supported && machine.state.has_living(node) {
             return Err(format!("{node} runs a release for level {supported}, and the cluster is at level {level}"));
         }

@@ -1,6 +1,7 @@
 //! Checks that every request succeeds after recovery.
 //!
-//! The only exception is a busy owner, in plans whose disk queues are short enough for background repair to fill them.
+//! The only exception is an overloaded replica, in runs whose disk queues are so short that background repair can fill
+//! them.
 
 use super::{Invariant, Replied, Verdict};
 use crate::sim_state::{Phase, SimState};

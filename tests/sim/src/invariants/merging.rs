@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merging;
 
-/// Whether the invariant applies to this run. A short disk queue may reject the resolver call, and the read then
-/// returns siblings.
+/// Whether reads in this run must return one merged value. Runs with very short disk queues are exempt: a full queue
+/// rejects the resolver call, and the read then returns siblings.
 fn applies(sim: &SimState) -> bool {
     sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }

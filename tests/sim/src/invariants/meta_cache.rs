@@ -1,4 +1,4 @@
-//! Checks that the metadata cache of a process matches the records on its disk.
+//! Checks that a node's in-memory cache of record metadata matches the records on its disk.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;

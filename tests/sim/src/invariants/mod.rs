@@ -54,16 +54,16 @@ pub type Verdict = Result<(), String>;
 pub struct Replied<'a> {
     /// The node that sent the reply.
     pub node: NodeId,
-    /// The request, or `None` if no request waits for this reply.
+    /// The request that this reply answers, or `None` if no request was waiting for it.
     pub pending: Option<&'a PendingRequest>,
     pub reply: &'a Reply,
-    /// For each key of the request: the index of the event in the history, the index of the key, and the reply for that
-    /// key.
+    /// One entry per key of the request: the operation's position in the recorded history, the key's index, and the
+    /// reply for that key.
     pub parts: Vec<(usize, usize, Reply)>,
 }
 
 impl<'a> Replied<'a> {
-    /// Splits a reply into its parts for each key.
+    /// Wraps a reply for the invariant checks, and splits it into one reply per key.
     #[must_use]
     pub fn new(node: NodeId, pending: Option<&'a PendingRequest>, reply: &'a Reply, sim: &SimState) -> Self {
         let part = |(at, reply): (usize, Reply)| (at, sim.history.events[at].key, reply);
@@ -74,7 +74,7 @@ impl<'a> Replied<'a> {
 
 /// A property that must hold in every run. An invariant implements the hooks that it needs.
 pub trait Invariant {
-    /// The name in violation reports.
+    /// The name of the invariant, as shown when it is violated.
     fn name(&self) -> &'static str;
 
     /// Called before a node processes an input.
@@ -82,7 +82,7 @@ pub trait Invariant {
         Ok(())
     }
 
-    /// Called after a node has processed an input, before its effects are executed.
+    /// Called after a node has processed an input, before the simulator runs the resulting sends and disk operations.
     fn after_step(&mut self, _sim: &SimState, _node: NodeId, _effects: &[Effect]) -> Verdict {
         Ok(())
     }
@@ -107,12 +107,12 @@ pub trait Invariant {
         Ok(())
     }
 
-    /// Called when a watcher receives the answer to a poll.
+    /// Called when a client that watches keys receives the answer to its poll for changes.
     fn polled(&mut self, _sim: &SimState, _watcher: usize, _polled: &Polled) -> Verdict {
         Ok(())
     }
 
-    /// Called when a session read receives its reply.
+    /// Called when a read that carried a session token (for read-your-writes) receives its reply.
     fn read_in_session(&mut self, _sim: &SimState, _read: &SessionRead, _reply: &Reply) -> Verdict {
         Ok(())
     }
@@ -166,7 +166,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// If an effect writes a version to a replica, returns the key, the version and the write's `fresh` flag.
+/// If a node's output is a write to a replica, returns the key, the version, and whether it is a client's write rather
+/// than a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
@@ -175,8 +176,8 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether a record contains or supersedes a write. The check uses `context` in a causal keyspace, and otherwise the
-/// timestamp. If owners merge values, a tombstone also supersedes all later writes.
+/// Whether a record contains or supersedes a write, judged by the write's causal `context` if it has one, and otherwise
+/// by timestamp. In keyspaces that merge values on writes, a tombstone also supersedes all later writes.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

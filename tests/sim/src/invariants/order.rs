@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Identifies a write: the coordinator, its boot id, the key index, and the unique value.
 type Write = (NodeId, u128, usize, u64);
 
-/// The id that matches an acknowledgement to its replica write.
+/// Matches a replica's acknowledgement to the write that it confirms: a message tag, or the id of a local disk job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum AckId {
     Peer(Tag),
@@ -31,7 +31,7 @@ enum AckId {
 
 #[derive(Debug)]
 struct Attempt {
-    /// Distinguishes a retry from the previous attempt, whose acknowledgements no longer count.
+    /// A unique number for this attempt of a write, so that acknowledgements of an earlier attempt do not count.
     number: u64,
     written: Hlc,
     epoch: Epoch,
@@ -128,8 +128,8 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// A majority that exists at the time of the reply also binds a retry. Other attempts are dropped, because the
-    /// coordinator ignores later acknowledgements.
+    /// When the client gets its reply, forgets a write that no majority has acknowledged, because the coordinator
+    /// ignores later acknowledgements. Any other write stays tracked: a retry must keep its timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

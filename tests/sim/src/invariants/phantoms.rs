@@ -26,7 +26,7 @@ impl Invariant for Phantoms {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // The stored states of a data type are not values that a client wrote.
+        // Skip CRDT keyspaces: their disks store CRDT states, not the values that clients sent.
         if sim.plan.workload.is_typed() {
             return Ok(());
         }

@@ -1,5 +1,5 @@
-//! Checks that a page has each key once, in order, and within the requested range and limit. The next page must start
-//! after the page's last key.
+//! Checks that each result page of a range read or scan has every key once, in order, and within the requested range
+//! and limit. The next page must start after this page's last key.
 
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;

@@ -1,7 +1,7 @@
 //! Checks the reuse of keyspace names.
 //!
 //! - No member acknowledges a write to a dropped keyspace whose name was reused before the write began.
-//! - After recovery, no name is still reserved because of a running member.
+//! - After recovery, every running member has confirmed each drop, so none of them blocks the reuse of a name.
 
 use super::{Invariant, Verdict};
 use crate::drops::{NAME, is_temp_write};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Replaced {
-    /// Writes that must fail, with the id of the replaced keyspace.
+    /// Writes that must fail because their keyspace was dropped and its name reused, each with the old keyspace id.
     misdirected: BTreeMap<Ticket, KeyspaceId>,
 }
 

@@ -4,7 +4,7 @@ use super::{Invariant, Replied, Verdict};
 use crate::plan::{DEADLINE_MS, MS};
 use crate::sim_state::{Phase, SimState};
 
-/// The tolerance for rounding: ticks are punctual, but clocks count whole microseconds.
+/// How long after its deadline a reply may arrive. This only covers the rounding of clocks to whole microseconds.
 const LATE_US_MAX: u64 = 10;
 
 #[derive(Debug, Default)]

@@ -22,7 +22,8 @@ const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Users, "", &["users"]),
 ];
 
-/// A subject, a relation and an object. Users, roles, tokens and keys have different names.
+/// A fact of the access control model, as (subject, relation, object). Users, roles, tokens and keys never share a
+/// name.
 type Fact = (String, &'static str, String);
 
 #[derive(Clone, Debug, Default)]
@@ -96,10 +97,10 @@ impl Model {
 
 #[derive(Debug, Default)]
 pub(super) struct Rights {
-    /// The model after each entry of the log.
+    /// The expected users, roles and grants after each entry of the cluster's metadata log.
     models: Vec<Model>,
     revision: u64,
-    /// All logins that were valid at some time.
+    /// All user logins that were valid at some point of the run.
     logins: BTreeSet<(String, u64)>,
 }
 

@@ -1,5 +1,5 @@
-//! Checks that the scrub restores every corrupt record after the faults end, and reports no corruption on a healthy
-//! disk.
+//! Checks that the background disk check (scrub) restores every corrupt record after the faults end, and reports no
+//! corruption on a healthy disk.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;

@@ -60,7 +60,7 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
     values
 }
 
-/// Returns each read that the history cannot explain, with the reason.
+/// Returns each read whose siblings no order of the recorded writes explains, with the reason.
 #[must_use]
 pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
@@ -81,8 +81,8 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     found
 }
 
-/// Returns the values in `there`, and all values that these values or a delete supersede, directly or indirectly. Only
-/// writes that began before `ended` count.
+/// Returns the written values that a read accounts for: those that it returned (`there`), and those that a returned
+/// value or a delete superseded, directly or indirectly. Only writes that began before the read `ended` count.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();

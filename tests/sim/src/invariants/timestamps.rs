@@ -1,7 +1,7 @@
 //! Checks the order of timestamps in last-write-wins keyspaces.
 //!
 //! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
-//! - The synced timestamp of a record on an owner never decreases.
+//! - The timestamp of a record that a replica has fsynced never decreases.
 //!
 //! Sloppy writes that counted hints are exempt: they reached no quorum of owners, so only clocks order them.
 
@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Timestamps {
-    /// The latest synced timestamp, by owner and engine key.
+    /// The latest timestamp that each replica has fsynced for each key.
     synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
-    /// For each key index: the time of each acknowledgement, and the highest acknowledged timestamp until then. Both
-    /// ascend.
+    /// For each key, its write acknowledgements in time order: when each arrived, and the highest timestamp
+    /// acknowledged until then.
     acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - When a tombstone is purged, no member stores a version that the tombstone superseded, or receives such a version
 //!   later.
-//! - After recovery, the GC watermark of every partition reaches the goal, and no tombstone that it covers is left.
+//! - After recovery, GC catches up with all writes in every partition, and leaves no tombstone that it may purge.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -18,8 +18,8 @@ use mks_logic::protocol::job::WriteJob;
 #[derive(Debug, Default)]
 pub(super) struct TombstoneGc;
 
-/// Whether a record has a value that the tombstone with this timestamp superseded. After a resolver failure, the record
-/// may contain both. That is safe, because they are purged together.
+/// Whether a record holds a value that the tombstone with this timestamp deleted, but not the tombstone itself. A
+/// resolver failure can leave both in one record, which is safe because GC purges them together.
 fn has_superseded(record: &Record, timestamp: Hlc) -> bool {
     let versions = record.versions();
     versions.iter().any(|version| version.written < timestamp && !version.is_tombstone())

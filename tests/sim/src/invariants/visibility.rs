@@ -19,7 +19,8 @@ impl Invariant for Visibility {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // The invariants `siblings`, `data-types` and `joins` check these keyspaces.
+        // Skip keyspaces that keep siblings or merge values. The invariants `siblings`, `data-types` and `joins` check
+        // those.
         if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
@@ -37,10 +38,10 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The start of each delete, with the latest end of all deletes up to it (`None` if any is unacknowledged). Every
-    /// key starts as deleted.
+    /// The deletes of a key, sorted by start time. Each has the latest end time of all deletes so far, or `None` once
+    /// one is unacknowledged. Every key starts as deleted.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
-    /// The end of each acknowledged write, with the latest start of all acknowledged writes up to it.
+    /// The acknowledged writes of a key, sorted by end time. Each has the latest start time of all these writes so far.
     acked: Vec<(TimeUs, TimeUs)>,
 }
 

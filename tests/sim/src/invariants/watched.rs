@@ -9,7 +9,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::protocol::watch::Polled;
 use std::collections::BTreeMap;
 
-/// The last timestamp by watcher, followed process and key.
+/// The last timestamp that each watching client received for each key, per replica process that sent it.
 #[derive(Debug, Default)]
 pub(super) struct Watched(BTreeMap<(usize, NodeId, Incarnation, Key), Hlc>);
 
@@ -19,7 +19,8 @@ impl Invariant for Watched {
     }
 
     fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {
-        // A damaged record may have held the only copy of an unacknowledged write.
+        // Skip runs with disk corruption: losing the only copy of an unacknowledged write makes a key's timestamp go
+        // back.
         let is_ordered = sim.plan.last_write_wins() && !sim.plan.faults.has(Fault::BitFlip);
         let Some(source) = polled.cursor.source.filter(|_| is_ordered) else { return Ok(()) };
         for change in &polled.changes {

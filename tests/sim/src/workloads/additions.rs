@@ -1,4 +1,5 @@
-//! Operations on a set CRDT. Each element is added once. Clients remove elements that they have read or added.
+//! A workload of operations on a set CRDT. Each element is added once. Clients remove elements that they have read or
+//! added.
 
 use super::{Generated, Generator, Workload};
 use crate::history::Observed;

@@ -1,4 +1,4 @@
-//! Batches of puts and deletes, mixed with single requests.
+//! A workload that mixes batches of puts and deletes with single-key requests.
 
 use super::Generator;
 use mks_logic::protocol::operation::{Item, Operation};

@@ -1,4 +1,4 @@
-//! Increments and reads of a counter CRDT, whose view lists the counted operations.
+//! A workload that increments and reads a mock counter CRDT. A read lists every increment that the counter contains.
 
 use super::{Generated, Generator, Workload};
 

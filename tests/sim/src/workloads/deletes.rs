@@ -1,4 +1,4 @@
-//! Puts, gets and many deletes, to check that deleted values stay deleted.
+//! A workload of puts, gets and many deletes, to check that deleted values stay deleted.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;

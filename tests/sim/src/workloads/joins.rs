@@ -1,5 +1,5 @@
-//! Puts and gets in a keyspace whose owners merge all values. If there are several keys, the first key is sometimes
-//! deleted, which is permanent.
+//! A workload of puts and gets in a keyspace whose replicas merge all written values. If there are several keys, the
+//! first key is sometimes deleted, which is permanent.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;

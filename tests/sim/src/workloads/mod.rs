@@ -20,25 +20,25 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// Puts and gets.
+    /// Clients put and get random keys in a last-write-wins keyspace.
     Registers,
-    /// Puts, gets and deletes.
+    /// Clients put, get and often delete random keys in a last-write-wins keyspace.
     Deletes,
-    /// Batches that write several keys.
+    /// Clients write several keys at once in batches.
     Batches,
-    /// Deletes of keys that are then unused until their tombstones are purged.
+    /// Clients delete keys, and then leave them unused until their tombstones are purged.
     Tombstones,
-    /// Writes that supersede the siblings that the client has read.
+    /// Clients read a key and write it with the causal context of that read, as in Dynamo's shopping cart.
     Carts,
-    /// Chains of writes, each with the context of the previous write.
+    /// Each write carries the causal context of the client's previous write.
     Sets,
-    /// The operations of `Carts`, with a resolver that merges siblings into one value on reads.
+    /// Clients read and write as in the shopping cart workload, but a resolver merges siblings into one value on reads.
     Unions,
-    /// Puts of single values, which owners merge on writes.
+    /// Clients put single values, and replicas merge each one into the stored value.
     Joins,
-    /// Operations on a counter CRDT.
+    /// Clients increment and read a counter CRDT.
     Counts,
-    /// Operations on a set CRDT. Each element is added once.
+    /// Clients add and remove elements of a set CRDT. Each element is added once.
     Additions,
 }
 
@@ -55,7 +55,7 @@ impl Workload {
         Self::Counts,
         Self::Additions,
     ];
-    /// The last-write-wins workloads, except `Tombstones`, which has its own plans.
+    /// The last-write-wins workloads, except `Tombstones`, which only the runs for tombstone GC use.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
     pub const CAUSAL: &'static [Self] = &[Self::Carts, Self::Sets];
@@ -86,7 +86,7 @@ impl Workload {
         matches!(self, Self::Counts | Self::Additions)
     }
 
-    /// Returns a read of `key`: a view for a data type, and otherwise a get.
+    /// Returns the operation that reads `key`: a query if the keyspace holds a CRDT, and otherwise a get.
     #[must_use]
     pub fn read(self, key: Key) -> Operation {
         if self.is_typed() { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } }
@@ -102,7 +102,7 @@ impl Workload {
         }
     }
 
-    /// The name for `--workload`.
+    /// The name that selects this workload with `--workload`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -139,9 +139,9 @@ impl Workload {
 #[derive(Debug)]
 pub struct Generated {
     pub operation: Operation,
-    /// The context that a put or delete carries.
+    /// The causal context that a put or delete carries.
     pub context: Option<Context>,
-    /// The values that the client has seen, for each part of the operation. Empty if the client has seen no values.
+    /// For each key of the operation, the values that the client has seen. Empty if the client has seen no values.
     pub observed: Vec<Observed>,
 }
 
@@ -151,12 +151,12 @@ impl From<Operation> for Generated {
     }
 }
 
-/// What a client has seen of a key.
+/// The values and the causal context that a client last saw for a key.
 #[derive(Clone, Debug, Default)]
 pub struct Known {
-    /// The context of the last reply.
+    /// The causal context that the client last received for the key.
     pub context: Option<Context>,
-    /// The values that the client read with `context`, or wrote.
+    /// The values of the key that the client last read, or has written since.
     pub observed: Observed,
 }
 
@@ -165,11 +165,11 @@ pub struct Known {
 pub struct Generator<'a> {
     pub rng: &'a mut Rng,
     pub keys: &'a [Key],
-    /// The last value that was written.
+    /// A counter that makes written values unique. It holds the last value that was written.
     pub serial: &'a mut u64,
-    /// What the client has seen, by key index.
+    /// The values and the causal context that the client last saw, by key index.
     pub known: &'a BTreeMap<usize, Known>,
-    /// Each key gets one value before it is deleted, instead of several values.
+    /// Whether the workload writes each key only once before deleting it.
     pub delete_once: bool,
 }
 

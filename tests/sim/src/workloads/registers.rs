@@ -1,4 +1,4 @@
-//! Puts and gets.
+//! A workload of random puts and gets in a last-write-wins keyspace.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;

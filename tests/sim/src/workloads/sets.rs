@@ -1,4 +1,5 @@
-//! Chains of puts, each with the context of the previous write, and batches over all keys.
+//! A workload in which each put carries the causal context of the client's previous write, mixed with batches over all
+//! keys.
 
 use super::{Generated, Generator};
 use mks_logic::protocol::operation::{Item, Operation};

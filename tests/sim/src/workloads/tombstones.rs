@@ -13,7 +13,7 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
     let written = *generator.serial;
     let values = if generator.delete_once { 1 } else { VALUES };
     let of = |value: u64| generator.keys[(value / values) as usize % generator.keys.len()].clone();
-    // The keys of the last written value and of the next value.
+    // `last` is the key that the latest put wrote, and `next` is the key that the next put will write.
     let (last, next) = (of(written.saturating_sub(1)), of(written));
     match generator.rng.below(100) {
         0..15 => Operation::Get { key: last },
