@@ -10,12 +10,12 @@ use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
 
 /// The node id modulo this number is added to a timestamp, so that concurrent coordinators pick different ones.
 const NODE_SLOTS: u64 = 16;
-/// How many distinct timestamps one node can issue above a given one, within a millisecond.
+/// The number of distinct timestamps that one node can issue within a millisecond.
 const PER_MS: u64 = (1 << 16) / NODE_SLOTS;
 
 impl Peer {
-    /// The peer's wall clock minus this node's, in milliseconds. It is extrapolated from the last frame, so a jump of
-    /// the local clock shows at once.
+    /// The peer's wall clock minus this node's, in milliseconds. It is extrapolated from the peer's last message, so a
+    /// jump of the local clock shows at once.
     fn clock_offset_now(&self, now: Now) -> Option<i64> {
         self.clock_base_ms.map(|ours| self.clock_offset_ms - (clock_base_ms(now) - ours))
     }
@@ -27,7 +27,7 @@ const fn clock_base_ms(now: Now) -> i64 {
 }
 
 impl Node {
-    /// Records the clocks in a peer's frame, and advances the hybrid clock.
+    /// Records the clock readings that came with a peer's message, and advances this node's hybrid logical clock.
     ///
     /// If the peer's wall clock is too far ahead, its hybrid clock is followed only within the allowed offset.
     /// Otherwise one wrong clock would move the timestamps of the whole cluster into the future.
@@ -62,7 +62,7 @@ impl Node {
     #[must_use]
     pub fn clock_off(&self, now: Now) -> Option<i64> {
         let max = self.limits.clock_offset_max_ms as i64;
-        // Counts the peers with a known clock and those beyond the limit, and finds the largest offset.
+        // Counts the peers with a known clock and the peers with too much clock skew, and finds the largest offset.
         let tally = |(known, off, worst): (usize, usize, i64), offset_ms: i64| {
             let worst = if offset_ms.abs() >= worst.abs() { offset_ms } else { worst };
             (known + 1, off + usize::from(offset_ms.abs() > max), worst)
@@ -71,16 +71,16 @@ impl Node {
             let peers = self.peers.values().filter(|peer| peer.linked || !linked);
             peers.filter_map(|peer| peer.clock_offset_now(now)).fold((0, 0, 0), tally)
         };
-        // Without any linked peer, use the last known clocks of all peers.
+        // If no peer is connected, use the last known clocks of all peers.
         let (known, off, worst) = Some(of(true)).filter(|(known, ..)| *known > 0).unwrap_or_else(|| of(false));
         (off * 2 > known).then_some(-worst)
     }
 
     /// Issues the timestamp of a new write. It is greater than `above`.
     pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
-        // Tombstone GC relies on no new timestamp being below this bound, however far ahead the bound is.
+        // Tombstone GC relies on this node's promise to issue no timestamp below a bound, even a bound in the future.
         self.clock.advance_to(self.promised_clock());
-        // Nodes that write above the same timestamp at the same time get different timestamps, so one write wins.
+        // Add an offset per node, so that coordinators that overwrite a version concurrently get different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
         // Ignore a skewed wall clock. It may have been set after the write passed its checks.
@@ -89,13 +89,12 @@ impl Node {
         if written > above {
             return written;
         }
-        // `above` is too far ahead for the clock to follow, and affects only this key. Add a serial number: versions of
-        // two keys can share a dot, and then only the timestamp distinguishes their hints.
+        // The timestamp to exceed is too far ahead for this node's clock to follow, so only this key jumps ahead. A
+        // serial number keeps the hints of different keys distinct, as their dots can be equal.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 
-    /// Whether this node has received a peer's clock, or no other member is up. Until then it cannot check its own
-    /// clock.
+    /// Whether this node can check its clock for skew: it has received a peer's clock, or no other member is up.
     #[must_use]
     pub fn can_check_clock(&self) -> bool {
         let others = |(node, member): (&NodeId, &Member)| *node != self.me && member.state == MemberState::Up;

@@ -25,26 +25,26 @@ use alloc::vec::Vec;
 /// The partitions in which owners lack writes whose hints were dropped. Anti-entropy must repair them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NeedsSync {
-    /// Owner, partition, and the epoch of the writes.
+    /// For each dropped hint: the owner that missed the write, the partition, and the epoch of the write.
     pub places: BTreeSet<(NodeId, PartitionId, Epoch)>,
-    /// `places` overflowed, so all partitions need anti-entropy.
+    /// Too many hints were dropped to list their partitions, so all partitions need anti-entropy.
     pub everything: bool,
 }
 
-/// The smallest window for a busy owner. Hints that it always refuses must not block the others.
+/// The minimum size of a batch of hints for a busy owner, so that hints that are always refused don't block others.
 const WINDOW_MIN: usize = 8;
 
-/// The state of the delivery to one owner.
+/// The state of hint delivery to one owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// No delivery runs. The next one starts at `HintQueue::at` or later.
+    /// No hints are being delivered. The next delivery starts at `HintQueue::at` or later.
     #[default]
     Idle,
-    /// The store reads the next window of hints.
+    /// A disk job reads the next batch of hints.
     Loading,
-    /// A window of hints is in flight.
+    /// A batch of hints was sent, and is not fully answered yet.
     Sent,
-    /// The owner has left the cluster, and the store removes its hints.
+    /// The owner has left the cluster, and a disk job removes the hints that were meant for that owner.
     Removing,
 }
 
@@ -57,14 +57,14 @@ struct HintMeta {
     counted: bool,
 }
 
-/// The write that waits until a hint is stored.
+/// The sloppy write, if any, that waits for this node to store a hint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HintWaiter {
     /// No write waits. The hint is dropped if it cannot be stored.
     None,
-    /// A write that this node coordinates. This node is also its fallback node.
+    /// A sloppy write for which this node is both the coordinator and a fallback node.
     Own(Tag),
-    /// A write that a peer coordinates. This node is its fallback node.
+    /// A sloppy write that a peer coordinates, and for which this node is a fallback node.
     Peer { node: NodeId, tag: Tag },
 }
 
@@ -73,27 +73,27 @@ pub(crate) enum HintWaiter {
 struct HintQueue {
     pending: HintCount,
     phase: Phase,
-    /// In `Idle`, when to continue. In `Sent`, when to stop waiting for answers.
+    /// When hint delivery resumes if it is idle, or when the hints in flight time out.
     at: MonoUs,
-    /// The cursor of the current pass: the last hint that was loaded.
+    /// The last hint that was loaded in the current scan of the owner's stored hints.
     after: Option<HintId>,
     /// The hints in flight.
     sent: BTreeMap<Tag, HintMeta>,
     /// Hints that were delivered or dropped, and must still be removed from the store.
     finished: Vec<HintMeta>,
-    /// A hint of this window was refused or lost. Delivery pauses, and another pass follows.
+    /// A hint of the current batch was refused or lost. Delivery pauses, and a later scan retries the hint.
     pause: bool,
     /// The number of unfinished jobs that add or remove hints.
     changing: usize,
-    /// Hints were added after the last load started, so that load may have missed them.
+    /// Hints were added after the last disk read of hints started, so that read may have missed them.
     grown: bool,
-    /// The owner refused a hint of this window with `Busy`.
+    /// The owner refused a hint of the current batch with `Busy`.
     busy: bool,
-    /// The reduced window size for an owner that was busy recently. Zero means the full window.
+    /// The reduced number of hints per batch for an owner that was busy recently. Zero means no reduction.
     window: usize,
 }
 
-/// The purpose of a hint job.
+/// Why this node started a disk job on its stored hints.
 #[derive(Debug)]
 enum HintJobFor {
     Count,
@@ -109,7 +109,7 @@ enum CountState {
     #[default]
     NotStarted,
     Running,
-    /// Counting failed, and is retried at this time.
+    /// Counting the stored hints failed, and is retried at this time.
     RetryAt(MonoUs),
     Done,
 }
@@ -121,8 +121,8 @@ pub(crate) struct Hints {
     bytes: u64,
     count_state: CountState,
     jobs: BTreeMap<JobId, HintJobFor>,
-    /// For each hint in flight: the owner that it was stored for, and its receiver. They differ if that owner has lost
-    /// the partition.
+    /// For each hint in flight: the owner that missed the write, and the node that the hint was sent to. The two differ
+    /// if the partition has moved.
     tags: BTreeMap<Tag, (NodeId, NodeId)>,
     needs_sync: NeedsSync,
 }
@@ -143,7 +143,7 @@ impl Hints {
         self.jobs.len()
     }
 
-    /// Subtracts a hint from the counts.
+    /// Subtracts a hint from the count and the size of an owner's pending hints.
     fn forget(&mut self, owner: NodeId, HintMeta { bytes, counted, .. }: HintMeta) {
         let Some(queue) = self.queues.get_mut(&owner) else { return };
         queue.pending.count = queue.pending.count.saturating_sub(1);
@@ -190,11 +190,11 @@ impl Node {
         step.out.push(Effect::Disk(Job::Hint(HintJob { job, work })));
     }
 
-    /// Stores hints for a finished write: one for each owner that neither acknowledged it nor refused it permanently.
+    /// Stores a hint for each owner that neither acknowledged a finished write nor refused it permanently.
     pub(crate) fn create_hints(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        // A write that failed without any acknowledgement leaves no hints. After a timeout it does: its outcome is
-        // unknown.
+        // A write that failed without any acknowledgement leaves no hints, unless it timed out and so may have
+        // succeeded.
         let unacked = op.holders() == 0 && ending != Ending::Deadline;
         if unacked || op.lacks_dot() || op.owners_needing_hints().next().is_none() {
             return;
@@ -202,7 +202,7 @@ impl Node {
         let (key, version, superseded) = (op.key.clone(), op.version.clone(), op.superseded.clone());
         // An unanswered local write will still complete, so it needs no hint.
         let still = op.unanswered().any(|o| o == self.me);
-        // A removed member gets no hint, because the removal of its hints may already have run.
+        // A removed member gets no hint, because the cleanup of its hints may already have run.
         let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
         let missing: Vec<NodeId> = op.owners_needing_hints().filter(needs_hint).collect();
         for owner in missing {
@@ -217,7 +217,7 @@ impl Node {
         }
     }
 
-    /// Starts the job that stores a hint. Fails if the hints or their jobs have reached their limit.
+    /// Starts the disk job that stores a hint. Fails if the stored hints are too large, or too many hint jobs run.
     pub(crate) fn store_hint(
         &mut self,
         step: &mut Step<'_>,
@@ -295,7 +295,8 @@ impl Node {
                 }
             }
             (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: false }) => self.on_hints_removed(step, owner),
-            // Continue with the next batch. After a failure, the next cluster state or a restart resumes the removal.
+            // Remove the next batch of a removed member's hints. After a failure, the next cluster state or a restart
+            // resumes the removal.
             (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: true }) => {
                 self.hint_job(step, HintJobFor::Forget(owner), HintWork::Forget { owner });
             }
@@ -313,7 +314,8 @@ impl Node {
         }
     }
 
-    /// Adds the hints that the previous process left in the store. Hints of this process were stored after the count.
+    /// Adds the hints that were found on disk at startup to the totals. The scan ran before any new hint was stored, so
+    /// none counts twice.
     fn hints_counted(&mut self, step: &mut Step<'_>, counts: BTreeMap<NodeId, HintCount>) {
         self.hints.count_state = CountState::Done;
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {
@@ -327,8 +329,8 @@ impl Node {
         self.reconcile_hints(step);
     }
 
-    /// Counts the stored hints if that is still to do, and removes the hints of members that have left. Hints that
-    /// counted towards a quorum are delivered first.
+    /// Counts the stored hints once after startup, and removes the hints for members that have left. Hints that counted
+    /// towards a sloppy quorum are delivered first.
     pub(crate) fn reconcile_hints(&mut self, step: &mut Step<'_>) {
         if self.hints.count_state == CountState::NotStarted {
             self.hints.count_state = CountState::Running;

@@ -6,7 +6,7 @@ use crate::protocol::job::{Done, JobId, Outcome};
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::BTreeMap;
 
-/// Only values above this size count towards the memory limit of jobs. The number of jobs bounds the smaller ones.
+/// Only values above this size count towards the memory limit of disk jobs. The job limit bounds smaller values.
 const LARGE_BYTES: usize = 4 << 10;
 
 /// The part of the node that waits for a disk job. Hinted handoff tracks its own jobs, within a limit of its own.
@@ -14,12 +14,12 @@ const LARGE_BYTES: usize = 4 << 10;
 pub(crate) enum JobFor {
     /// An operation that this node coordinates, or a read repair.
     Own(Tag),
-    /// A request of another coordinator.
+    /// A request that a peer coordinates, and that this node serves as a replica.
     Peer {
         node: NodeId,
         tag: Tag,
     },
-    /// The poll of a watcher. The job stores versions that this node lacked.
+    /// A watch request that waits until this node has stored versions that it found on other owners.
     Watch(Tag),
     /// An anti-entropy session, whichever owner started it.
     Sync(Tag),
@@ -29,7 +29,7 @@ pub(crate) enum JobFor {
 }
 
 impl JobFor {
-    /// Whether no client waits for the job. Background jobs have their own limits, and take no client's slot.
+    /// Whether no client waits for the job. Background jobs have their own limits, apart from the limit for clients.
     const fn is_background(self) -> bool {
         matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
     }
@@ -51,7 +51,7 @@ impl Jobs {
         self.running.insert(job, origin);
     }
 
-    /// Counts the value of a write towards [`Self::large_bytes`] until the job ends.
+    /// Counts a large value towards the memory limit of disk jobs, until its write job ends.
     pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.large_bytes += bytes;

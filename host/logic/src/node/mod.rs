@@ -74,7 +74,6 @@ pub use stats::{Cause, HintDropped, Load, Stats};
 /// The arguments of [`Node::new`].
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
-    /// The id of this node.
     pub me: NodeId,
     /// Random id of this start on the data directory. The epoch log grants an incarnation to one boot id.
     pub boot_id: u128,
@@ -91,15 +90,15 @@ pub struct NodeOptions {
 pub(crate) enum Waiter {
     /// A client of this node.
     Client(Ticket),
-    /// The node that forwarded the request of its client.
+    /// The peer that forwarded a client's request to this node.
     Peer { node: NodeId, tag: Tag },
-    /// A batch on this node. The operation is one of its items.
+    /// A batch request that this node coordinates, and of which the operation is one item.
     Item { batch: Tag, item: u32 },
-    /// A [`PluginOp`] on this node. The operation is its quorum read.
+    /// A request that passes the result of this quorum read to the keyspace's plugin.
     Plugin(Tag),
-    /// The poll of a watcher. The operation reads its page of changes.
+    /// A watch request, for which the operation reads a page of changed keys.
     Watch(Tag),
-    /// The reply was already sent. The operation lingers to collect the answers of slow owners.
+    /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
 }
 
@@ -111,7 +110,7 @@ pub(crate) type Client = (Waiter, MonoUs);
 pub(crate) struct Op {
     waiter: Waiter,
     deadline: MonoUs,
-    /// The memory that the operation counts towards the node's limit.
+    /// The memory that the operation uses, as counted towards the node's limit for running operations.
     bytes: usize,
     kind: Kind,
 }
@@ -137,7 +136,7 @@ pub(crate) enum Kind {
         request: Request,
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
-        /// This owner already got an earlier attempt of the request, and knows its outcome.
+        /// The request is a retry, sent to the owner that got the earlier attempt and knows its outcome.
         is_retry: bool,
     },
 }
@@ -163,60 +162,59 @@ pub struct Node {
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     ring_digests: placement::RingDigests,
-    /// Zero until the epoch log grants an incarnation to `boot_id`. Until then this node coordinates no writes.
+    /// The number that the epoch log granted to this start of the node. While it is zero, the node coordinates no
+    /// writes.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dot_counter: u64,
-    /// The source of tags, job ids and random numbers.
+    /// The counter that generates message tags, disk job ids and random numbers.
     serial: Serial,
-    /// The operations that this node coordinates. Their messages carry the tag, and the answers return it.
+    /// The operations that this node coordinates, by the tag that correlates their requests and answers.
     ops: BTreeMap<Tag, Op>,
-    /// The memory of the operations in `ops` that have not replied yet.
+    /// The memory used by operations that have not replied yet.
     ops_bytes: usize,
-    /// The number of operations in `ops` that have replied, and only wait for slow owners.
+    /// The number of operations that have replied, and only wait for slow owners.
     lingering: usize,
-    /// The memory of the lingering operations. It is not part of `ops_bytes`.
+    /// The memory used by operations that have replied, and only wait for slow owners. Not part of `ops_bytes`.
     lingering_bytes: usize,
     /// The deadline of each operation in `ops`, earliest first.
     deadlines: BTreeSet<(MonoUs, Tag)>,
-    /// When a slow read asks all owners, or a slow sloppy write turns to fallback nodes. The entry of a finished
-    /// operation stays until it is due.
+    /// Timers at which a slow read asks all owners, or a slow sloppy write turns to fallback nodes. A timer is not
+    /// cancelled when its operation ends.
     hedges: BTreeSet<(MonoUs, Tag)>,
     /// The latencies of recent reads. They set the delay before a read is hedged.
     latencies: Latencies,
     /// The unfinished disk jobs, except those of hinted handoff.
     jobs: Jobs,
-    /// The link, the clock offset and the feature level of each peer.
+    /// The connection state, the clock offset and the feature level of each peer.
     peers: BTreeMap<NodeId, Peer>,
     /// The failure detector (SWIM gossip). `None` until this node has an incarnation.
     membership: Option<Membership>,
     /// The request ids of recent writes and their outcomes, to deduplicate retries.
     request_ids: RetryCache,
-    /// The owner that each recent operation on a data type was forwarded to. It identifies and routes retries.
+    /// The owner that each recent CRDT operation was forwarded to, so that this node can recognize and route retries.
     forwarded_ops: ForwardedOps,
     /// Keeps an operation on a data type from being applied twice when it is retried through another node.
     claims: Claims,
     /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
     /// epoch.
     awaiting_epoch: BTreeMap<Tag, Epoch>,
-    /// Peers that had a different ring in the same epoch. [`Node::take_forked`] drains the set.
+    /// Peers that had a different ring in the same epoch, since the last call of [`Node::take_forked`].
     forked: BTreeSet<NodeId>,
-    /// Requests of peers from an epoch that this node has not reached yet. They are served when it does.
+    /// Requests that peers sent in a later epoch than this node's. They wait here until this node reaches that epoch.
     early: VecDeque<(NodeId, Message)>,
-    /// The total size of the values in `early`.
+    /// The total size of the values in the requests that wait for a later epoch.
     early_bytes: usize,
-    /// The read repairs in flight.
     repairs: Repairs,
-    /// The state of hinted handoff.
     hints: Hints,
     stats: Stats,
     anti_entropy: background::anti_entropy::AntiEntropy,
     scrub: background::scrub::Scrubber,
     moves: background::moves::Moves,
     gc: background::tombstone_gc::TombstoneGc,
-    /// The change log, and the polls of watchers that wait for it.
+    /// The log of recently changed keys, and the watch requests that wait for a change.
     watches: requests::watch::Watches,
 }
 
@@ -246,7 +244,7 @@ impl Node {
             incarnation: Incarnation(0),
             clock: Clock::default(),
             dot_counter: 0,
-            // Each boot starts at a random tag, because owners may still answer requests of the previous process.
+            // Start the message tags at a random number, so that late answers to the previous process match no request.
             serial: Serial::new((options.boot_id as u64) >> 1, options.seed),
             ops: BTreeMap::new(),
             ops_bytes: 0,
@@ -312,13 +310,13 @@ impl Node {
             .min()
     }
 
-    /// This node's hybrid logical clock. Every frame to a peer carries it.
+    /// This node's hybrid logical clock. It is sent along with all messages to peers.
     #[must_use]
     pub fn clock(&self) -> Hlc {
         self.clock.latest()
     }
 
-    /// The incarnation that the epoch log granted to this boot. Zero until then.
+    /// The incarnation number that the epoch log granted to this start of the node. Zero until it is granted.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
@@ -337,7 +335,7 @@ impl Node {
         self.ops.len() - self.lingering
     }
 
-    /// A snapshot of the work in progress.
+    /// Counts the operations, disk jobs and timers that are in progress on this node.
     #[must_use]
     pub fn load(&self) -> Load {
         Load {
@@ -354,7 +352,7 @@ impl Node {
         }
     }
 
-    /// The counters since the process started.
+    /// The node's event counters since the process started, for metrics.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.stats
@@ -369,11 +367,11 @@ impl Node {
         Dot { node: self.me, incarnation: self.incarnation, counter: self.dot_counter }
     }
 
-    /// Adopts a new cluster state, notifies each part of the node, and resumes the work that waited for its epoch.
+    /// Adopts a new cluster state, notifies each subsystem, and resumes the work that waited for the new epoch.
     fn on_cluster_state(&mut self, step: &mut Step<'_>, state: Arc<State>) {
         let before = core::mem::replace(&mut self.state, state);
         self.ring_digests.update(&self.state);
-        // Removed and dead members no longer count in the check of this node's clock.
+        // Removed and dead members no longer count when this node checks its clock for skew.
         for (_, left) in self.peers.iter_mut().filter(|(peer, _)| !self.state.has_living(**peer)) {
             left.clock_base_ms = None;
         }

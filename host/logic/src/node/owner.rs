@@ -16,7 +16,8 @@ use crate::protocol::page::PageAsk;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Serves a write, a read, a page or a hint from a coordinator, after checking its epoch and its ring digest.
+    /// Serves a coordinator's request to write, read, list or store a hint, after checking that both nodes use the same
+    /// ring.
     pub(crate) fn serve_peer(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let (epoch, ring_digest) = match &message {
             Message::Write { version, fresh, ring_digest, .. } => (version.epoch, fresh.then_some(*ring_digest)),
@@ -26,7 +27,7 @@ impl Node {
             }
             _ => return,
         };
-        // The coordinator is in an epoch that this node will reach soon. The message waits until then.
+        // The coordinator is in a later epoch than this node. Queue the message until this node catches up.
         if epoch > self.state.epoch {
             self.defer_message(step, from, message);
             return;
@@ -36,7 +37,7 @@ impl Node {
             .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
         {
             RingMatch::Same => {}
-            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
+            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes the coordinator retry.
             RingMatch::Unknown => return self.decline(step, from, &message, None),
             RingMatch::Other => {
                 self.record_fork(from);
@@ -59,7 +60,8 @@ impl Node {
                         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
-                    // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
+                    // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a
+                    // retry.
                     Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.state.epoch => {
                         ReadOutcome::StaleEpoch { current: self.state.epoch }
                     }
@@ -88,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request with `refused`, or with `StaleEpoch` if that is `None`.
+    /// Refuses a peer's request. Without a given reason, the answer is that the peer's epoch is stale.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
@@ -108,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Starts the disk job that reads a page for a coordinator, or refuses the request.
+    /// Starts the disk job that reads one page of a range or a scan for a coordinator, or refuses the request.
     fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, (tag, epoch): (Tag, Epoch), ask: PageAsk) {
         let current = self.state.epoch;
         let outcome = match self.admit_at(ask.span.keyspace, ask.span.partition) {
@@ -119,7 +121,7 @@ impl Node {
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
-            // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
+            // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a retry.
             Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
             Err(refused) => PageOutcome::Refused(refused),
         };
@@ -145,7 +147,8 @@ impl Node {
         } else {
             let current = self.state.epoch;
             self.admit(&write.key).map_err(|refused| match refused {
-                // The partition or the keyspace may have been here in the coordinator's epoch, so make it retry.
+                // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a
+                // retry.
                 Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
                     WriteOutcome::StaleEpoch { current }
                 }
@@ -158,17 +161,17 @@ impl Node {
         }
     }
 
-    /// Returns the refusal for a write whose epoch or timestamp tombstone GC has closed. Storing such a write could
-    /// bring back a deleted value.
+    /// Returns the refusal for a write that is so old that tombstone GC may have purged a later delete. Storing such a
+    /// write could bring back a deleted value.
     fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
-        // A process that has just started may not know yet which epochs are closed.
+        // A process that has just started may not know yet how far tombstone GC has advanced.
         if !self.knows_purged() || !write.fresh && self.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // The epoch of a fresh write was accepted, so only its timestamp is too low. The coordinator picks a later one.
+        // A client's write has passed the epoch check, so only its timestamp is too low. The coordinator can raise it.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -201,8 +204,8 @@ impl Node {
         (key.keyspace, key.place(self.state.partition_bits).partition)
     }
 
-    /// Whether the local store refuses jobs for this partition now: its queue is full, or the partition is being
-    /// dropped.
+    /// Whether the local store refuses jobs for this partition now: the disk queue is full, or the partition is being
+    /// removed from this node.
     pub(crate) fn store_refuses(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
         self.disk_is_busy() || self.moves.is_dropping(partition, self.state.copies_max(keyspace))
     }
@@ -229,8 +232,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // Only the coordinator has a version that lacks a dot. Its clock has just advanced for this write, so the
-        // reading is unique.
+        // A version without a dot is this node's own new write. The clock has just advanced for it, so the clock
+        // reading is unique and can seed the dot.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -265,23 +268,23 @@ pub(crate) struct OwnerWrite {
     pub(crate) version: Version,
     /// The dots that the version supersedes.
     pub(crate) superseded: Context,
-    /// Set for a client's write, which the owner refuses if it has a later timestamp. Not set for repairs and hints.
+    /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
     pub(crate) fresh: bool,
-    /// A majority of the replicas has stored this timestamp, so the owner merges the write even if it has a later one.
+    /// A majority of the replicas has stored this write, so an owner merges it even if the stored version is newer.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
     pub(crate) replaces: bool,
-    /// Dots that must already be stored ([`WriteJob::required_dots`]). Local writes only.
+    /// The dots of versions that must already be stored ([`WriteJob::required_dots`]). Local writes only.
     pub(crate) required_dots: Vec<Dot>,
     /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
-    /// Identifies the operation on a data type behind the version, to deduplicate retries.
+    /// Identifies the CRDT operation that produced the version, to deduplicate retries.
     pub(crate) receipt: Option<ReceiptId>,
 }
 
 impl OwnerWrite {
-    /// A write with all options off.
+    /// Creates an ordinary write of a version, without a CRDT operation or a precondition.
     pub(crate) fn plain(key: Key, version: Version, superseded: Context, fresh: bool, durability: Durability) -> Self {
         let (ordered, replaces, required_dots, apply, receipt) = (false, false, Vec::new(), None, None);
         Self { key, version, superseded, fresh, ordered, durability, replaces, required_dots, apply, receipt }

@@ -11,23 +11,23 @@ use crate::protocol::request::Request;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-/// The state of a peer, as its link and its frames report it.
+/// What this node knows about a peer: its connection state, its clock and its release.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) linked: bool,
-    /// The peer's wall clock minus this node's when the last frame arrived, in milliseconds.
+    /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
     pub(crate) clock_offset_ms: i64,
-    /// This node's wall clock minus its monotonic clock when the last frame arrived, in milliseconds. `None` before the
-    /// first frame.
+    /// This node's wall clock minus its monotonic clock, in milliseconds, as of the peer's last message. `None` before
+    /// the first message.
     pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,
-    /// The link broke after the peer's last frame. The peer may have restarted with another release.
+    /// The connection broke after the peer's last message. The peer may have restarted with another release.
     pub(crate) may_have_restarted: bool,
 }
 
 impl Node {
-    /// For each other member: its id, whether gossip considers it alive, whether it is linked, and its clock offset.
+    /// For each other member: its id, whether gossip considers it alive, whether it is connected, and its clock offset.
     /// The offset is the member's wall clock minus this node's, in milliseconds.
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, bool, bool, i64)> + '_ {
         self.state.members.keys().filter(|id| **id != self.me).map(|id| {
@@ -42,13 +42,13 @@ impl Node {
         self.peers.get(&node)?.level
     }
 
-    /// Whether a member certainly runs a release of at least this level.
+    /// Whether a member is known to run a release that supports this feature level.
     pub(crate) fn supports(&self, node: NodeId, level: u32) -> bool {
         let reports = |peer: &Peer| !peer.may_have_restarted && peer.level >= Some(level);
         level <= self.state.level || node == self.me || self.peers.get(&node).is_some_and(reports)
     }
 
-    /// Whether a member has reported a release below this level.
+    /// Whether a member has reported that its release does not support this feature level.
     pub(crate) fn is_below(&self, node: NodeId, level: u32) -> bool {
         self.level_of(node).is_some_and(|reported| reported < level)
     }
@@ -66,17 +66,17 @@ impl Node {
         self.peers.get(&node).is_some_and(|p| p.linked)
     }
 
-    /// Sends a message to a peer. Without a link a request is dropped, and [`Self::resend`] repeats it when the link is
-    /// up.
+    /// Sends a message to a peer. A request to a disconnected peer is dropped, and [`Self::resend`] repeats it after
+    /// the reconnect.
     ///
-    /// An answer is always sent: the peer may have seen this node's stream before this node got the link event.
+    /// An answer is always sent, because a request can arrive before this node is notified of the connection.
     pub(crate) fn send(&self, step: &mut Step<'_>, to: NodeId, message: Message) {
         if self.is_linked(to) || message.is_answer() {
             step.out.push(Effect::Send { to, message });
         }
     }
 
-    /// Dispatches a message from a peer, after observing the clocks in its frame.
+    /// Dispatches a message from a peer, after recording the clock readings that came with the message.
     pub(crate) fn on_peer_message(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
         // A member that was declared dead may still run, with an outdated ring. Its data must not count.
         if !self.state.has_living(from) {

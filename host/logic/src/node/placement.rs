@@ -4,8 +4,8 @@
 //! changes, or if an owner reports a later epoch.
 //!
 //! All nodes in one epoch have the same ring, provided that they apply the epoch log identically. Each request carries
-//! the digest of the sender's ring ([`TableDigest`]). So the first request to or from a diverged node exposes it, and
-//! no quorum combines answers from different rings.
+//! the digest of the sender's ring ([`RingDigest`]). So the first request to or from a diverged node exposes it, and no
+//! quorum combines answers from different rings.
 
 use super::{Kind, Node, Op, Step};
 use crate::cluster::{RingDigest, State};
@@ -29,11 +29,11 @@ pub(crate) struct RingDigests {
 /// The result of comparing a coordinator's ring digest with this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RingMatch {
-    /// The rings are equal.
+    /// The coordinator and this node use the same ring.
     Same,
-    /// The coordinator's ring differs from the current one, and this process was never in the coordinator's epoch.
+    /// The rings differ, but this process never saw the coordinator's epoch, so it can't tell whether that is an error.
     Unknown,
-    /// The rings differ in the same epoch: a fork.
+    /// Two nodes have different rings in the same epoch, so one of them has diverged from the epoch log.
     Other,
 }
 
@@ -79,8 +79,8 @@ impl Node {
         Ok(ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(quorum))
     }
 
-    /// The owners that serve reads of a partition, in order of preference, with the read quorum and the zone
-    /// requirement.
+    /// The owners that serve reads of a partition, in order of preference. Also returns R, and how many zones the
+    /// quorum must span.
     pub(crate) fn readers(
         &self,
         (keyspace, partition): (KeyspaceId, PartitionId),
@@ -90,7 +90,7 @@ impl Node {
         let assigned = self.state.owners_of(partition, keyspace);
         let owners = assigned.read;
         let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
-        // This node goes first, so the full record comes from the local store. Reachable owners follow, in rotation.
+        // This node goes first, so the full record comes from the local store. Reachable owners follow, round-robin.
         let mut others: Vec<NodeId> = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
@@ -133,7 +133,8 @@ impl Node {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // A read that is resent on a new link carries the current epoch, but still counts its old quorum.
+            // A read that is resent after a reconnect carries the current epoch, but still counts answers from its old
+            // epoch.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

@@ -4,7 +4,7 @@ use crate::protocol::job::JobId;
 use crate::protocol::message::Tag;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Each id and each random number advances the counter, so a later job has a greater id.
+/// A counter that generates a node's ids and random numbers. It only grows, so a later disk job has a greater id.
 #[derive(Debug)]
 pub(crate) struct Serial {
     last: u64,
@@ -13,12 +13,12 @@ pub(crate) struct Serial {
 }
 
 impl Serial {
-    /// The first number is `start + 1`.
+    /// Creates a counter whose first number is `start + 1`.
     pub(crate) const fn new(start: u64, seed: u64) -> Self {
         Self { last: start, seed }
     }
 
-    /// The number that was allocated last.
+    /// The number that the counter allocated last.
     pub(crate) const fn last(&self) -> u64 {
         self.last
     }
@@ -28,13 +28,13 @@ impl Serial {
         JobId(self.last)
     }
 
-    /// Allocates the next number.
+    /// Advances the counter, and returns its new value.
     pub(crate) fn take(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    /// Allocates the tag of a request to a peer.
+    /// Allocates the tag that correlates a request to a peer with its answer.
     pub(crate) fn tag(&mut self) -> Tag {
         Tag(self.take())
     }

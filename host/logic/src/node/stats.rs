@@ -9,7 +9,7 @@ pub struct Stats {
     pub retimestamps: u64,
     /// Requests forwarded to an owner.
     pub forwards: u64,
-    /// Full records requested because digests differed, or because an owner did not return its record.
+    /// Full records that reads fetched because the owners' digests differed, or because an owner returned no record.
     pub records_fetched: u64,
     /// Slow reads that were hedged by asking all owners.
     pub hedges: u64,
@@ -46,11 +46,11 @@ pub struct Load {
     pub operations_bytes: usize,
     /// Pending deadlines of operations.
     pub deadlines: usize,
-    /// Unfinished disk jobs for clients. Background jobs are not counted, because that work never ends.
+    /// Unfinished disk jobs for clients. Background jobs are not counted, because some are always running.
     pub jobs: usize,
-    /// Queued messages from an epoch that the node has not reached.
+    /// Messages from peers that are queued until this node reaches the sender's epoch.
     pub early: usize,
-    /// Operations that wait for the node to reach the epoch of an owner.
+    /// Operations that an owner refused as stale, and that wait until this node reaches that owner's epoch.
     pub awaiting_epoch: usize,
     /// Pending timers that hedge a slow read, or turn a slow sloppy write to fallback nodes.
     pub hedges: usize,
@@ -79,7 +79,7 @@ impl HintDropped {
     /// All reasons, in the order of [`Stats::hints_dropped`].
     pub const ALL: [Self; 5] = [Self::NoSpace, Self::Store, Self::Damaged, Self::Refused, Self::Removed];
 
-    /// The label in metrics and human-readable output.
+    /// The name of the reason for dropping a hint, as a label in metrics and human-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -111,7 +111,7 @@ impl Cause {
     /// All causes, in the order of [`Stats::repairs`].
     pub const ALL: [Self; 5] = [Self::Stale, Self::Absent, Self::OwnDisk, Self::Hint, Self::Sync];
 
-    /// The label in metrics and human-readable output.
+    /// The name of the cause of a repair, as a label in metrics and human-readable output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

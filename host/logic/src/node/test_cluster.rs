@@ -28,13 +28,13 @@ pub(super) struct TestCluster {
     pub(super) log: VecDeque<Entry>,
     /// The number of messages delivered so far.
     pub(super) delivered: usize,
-    /// Messages after this number are lost.
+    /// The network drops all messages after it has delivered this many.
     pub(super) cut_after: usize,
     pub(super) records_read: usize,
     pub(super) replies: Vec<(Ticket, Reply)>,
-    /// Resolver faults, by node.
+    /// The fake resolver of each node on which a test injects a resolver fault.
     pub(super) rules: BTreeMap<NodeId, FakeResolver>,
-    /// If set, jobs that drop a partition do not complete by themselves. Their outcomes are queued here.
+    /// If set, the results of disk jobs that remove a partition are held back here, until the test delivers them.
     pub(super) drops: Option<Vec<(NodeId, PartitionId, Done)>>,
 }
 
@@ -106,7 +106,7 @@ impl TestCluster {
         self.feed(id, Input::Clock { from: peer, clock: self.clocks(peer) });
     }
 
-    /// The clocks that a node's frames carry.
+    /// The clock readings that a node sends along with its messages.
     pub(super) fn clocks(&self, node: NodeId) -> Clocks {
         let (hybrid, wall_ms) = (self.nodes.get(&node).map(|(node, _)| node.clock()), self.now.wall_ms);
         Clocks { hybrid: hybrid.unwrap_or_default().max(Hlc::from_ms(wall_ms)), wall_ms }

@@ -7,13 +7,13 @@ use alloc::vec::Vec;
 /// `ends[i]`, and begins where row `i - 1` ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
-    /// The concatenated names. A name identifies its value uniquely within the store.
+    /// The names of all rows, concatenated. A name identifies its row's value uniquely within the store.
     pub names: Vec<u8>,
-    /// One past the last byte of each name.
+    /// For each row, the offset at which its name ends in the concatenated names.
     pub name_ends: Vec<u32>,
-    /// The concatenated values.
+    /// The values of all rows, concatenated.
     pub values: Vec<u8>,
-    /// One past the last byte of each value.
+    /// For each row, the offset at which its value ends in the concatenated values.
     pub ends: Vec<u32>,
 }
 
@@ -36,12 +36,12 @@ impl Rows {
         self.ends.push(end(&self.values));
     }
 
-    /// The values in order.
+    /// Iterates over the values of all rows, in order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         column(&self.values, &self.ends)
     }
 
-    /// The names in order.
+    /// Iterates over the names of all rows, in order.
     pub fn names(&self) -> impl Iterator<Item = &[u8]> {
         column(&self.names, &self.name_ends)
     }
@@ -56,7 +56,7 @@ fn column<'a>(bytes: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item = &'a [u8]
     })
 }
 
-/// The end offset of a column. Callers keep columns far below 4 GiB, so the conversion never saturates.
+/// The length of a buffer as a 32-bit offset. Callers keep buffers far below 4 GiB, so the conversion never saturates.
 fn end(column: &[u8]) -> u32 {
     u32::try_from(column.len()).unwrap_or(u32::MAX)
 }
@@ -66,11 +66,11 @@ fn end(column: &[u8]) -> u32 {
 /// The store calls this trait and the sandbox implements it, so neither crate depends on the other. The logic itself
 /// never uses it.
 pub trait Adapt: Send + Sync {
-    /// A one-line description of the stored format, including the adapter's name. Adapters with equal forms can read
-    /// each other's values.
+    /// A one-line description of the stored format, including the adapter's name. Adapters with equal descriptions can
+    /// read each other's values.
     fn form(&self) -> &str;
 
-    /// Replaces each value with the bytes that the engine stores.
+    /// Encodes the value of each row for the storage engine, for example by compressing or encrypting it.
     ///
     /// # Errors
     /// When the adapter fails. The caller must then discard the rows.
@@ -83,15 +83,15 @@ pub trait Adapt: Send + Sync {
     fn unpack(&self, rows: &mut Rows) -> Result<Vec<Unpacked>, AdaptError>;
 }
 
-/// The result of unpacking one value.
+/// Whether a storage adapter could decode one stored value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unpacked {
     /// The original value was recovered.
     Whole,
-    /// The bytes are corrupt, or were packed under another name.
+    /// The stored bytes are corrupt, or were encoded for a different key of the store.
     Damaged,
-    /// The value claims to be packed with another encryption key or in another format. It is treated as damaged, but
-    /// counted separately.
+    /// The value is marked as encoded with another encryption key or format. It is treated as corrupt, but counted
+    /// separately.
     Foreign,
 }
 
@@ -99,11 +99,10 @@ pub enum Unpacked {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the storage adapter {adapter} failed: {reason}")]
 pub struct AdaptError {
-    /// The name of the adapter.
     pub adapter: String,
     pub reason: String,
 }
 
-/// The marker byte for a value that the adapters can't unpack. The store returns it, followed by the engine's raw
-/// bytes. No storage format begins with this byte, so decoders treat the value as a damaged record.
+/// The first byte of a value that the storage adapters failed to decode. The engine's raw bytes follow. No storage
+/// format begins with this byte, so readers treat the value as a damaged record.
 pub const UNREADABLE: u8 = 0;

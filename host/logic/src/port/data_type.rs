@@ -9,8 +9,8 @@ use bytes::Bytes;
 /// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
 /// joined. The calls have no side effects on stored data: the logic decides whether to store a result.
 pub trait DataTypes: Send + Sync {
-    /// Applies an operation to the join of `states`. The dot must be unused. The states must include all earlier
-    /// operations on the key by the dot's node and incarnation.
+    /// Applies an operation to the merge (join) of the given CRDT states, under a dot that must be unused. The states
+    /// must include all earlier operations on the key by the dot's node and incarnation.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the operation or fails.
@@ -22,20 +22,20 @@ pub trait DataTypes: Send + Sync {
         operation: &Bytes,
     ) -> Result<NewState, TypeError>;
 
-    /// Joins one or more states.
+    /// Merges (joins) one or more CRDT states into one.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin fails.
     fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError>;
 
-    /// Runs a client's query on the join of one or more states.
+    /// Runs a client's query on the merge (join) of one or more CRDT states.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
     /// Attributes a failed operation to its key hash and its connection ([`Request::connection`]). Failures of a single
-    /// client or key must not put the data type in quarantine for all others.
+    /// client or key must not get the plugin stopped (quarantined) for all others.
     ///
     /// [`Request::connection`]: crate::protocol::request::Request::connection
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
@@ -44,7 +44,7 @@ pub trait DataTypes: Send + Sync {
 /// The result of an operation on a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewState {
-    /// The state after the operation. It includes all input states.
+    /// The CRDT state after the operation. It subsumes all states that the operation started from.
     pub state: Bytes,
     /// The data type's reply to the client.
     pub reply: Option<Bytes>,
@@ -62,7 +62,7 @@ pub enum TypeError {
     /// The plugin trapped or exceeded its budget, or a state is invalid or too large.
     #[error("the data type failed: {0}")]
     Failed(String),
-    /// The node had no memory or no free slot for a plugin instance. A retry may succeed.
+    /// The node had no memory to run the plugin, or was running too many plugin instances. A retry may succeed.
     #[error("this node has no capacity to run the data type now: {0}. Try again")]
     NoSpace(String),
     /// The data type with this name failed too often, and is stopped on all nodes.

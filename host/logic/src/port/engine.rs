@@ -67,7 +67,7 @@ pub trait PluginEngine: Send {
     /// When the engine cannot read.
     fn get(&mut self, view: Option<u32>, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Reads the next entries of `start..end` from a snapshot. Returns at least one entry unless the range is empty.
+    /// Reads the first entries of `start..end` from a snapshot. Returns at least one entry unless the range is empty.
     ///
     /// # Errors
     /// When the engine cannot read.
@@ -99,8 +99,8 @@ pub trait PluginEngine: Send {
 /// Consecutive entries of a table, as returned by [`PluginEngine::page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The entries in key order. The name of each row is its key.
+    /// The entries that the engine read, in key order. The name of each row holds the entry's key.
     pub rows: Rows,
-    /// Whether the page reaches the end of the requested range.
+    /// Whether these entries are the last ones of the requested key range.
     pub is_last: bool,
 }

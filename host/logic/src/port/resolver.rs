@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct ResolverHash(pub [u8; 32]);
 
 impl ResolverHash {
-    /// The hash of no plugin. No resolver is called, and all siblings are kept.
+    /// The placeholder for a keyspace without a plugin. No resolver is called, and all siblings are kept.
     pub const NONE: Self = Self([0; 32]);
 }
 
@@ -32,7 +32,7 @@ pub struct Policy {
     pub resolver: ResolverHash,
     /// Each write carries a causal context, and supersedes exactly the versions in it. See [`crate::model::record`].
     pub causal: bool,
-    /// The kind of the plugin in `resolver`.
+    /// Whether the keyspace's plugin is a resolver or a data type, and when it is called.
     pub role: Role,
 }
 
@@ -51,8 +51,8 @@ pub enum Role {
     /// A resolver that decides by version metadata alone. Each owner calls it as soon as a write causes a conflict.
     #[default]
     Resolver,
-    /// A data type (CRDT): see [`DataTypes`]. Owners keep concurrent states as siblings until a client's next operation
-    /// joins them.
+    /// A data type plugin (CRDT), called through [`DataTypes`]. Owners keep concurrent states as siblings until a
+    /// client's next operation merges them.
     DataType,
     /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings
     /// until the reader's next write replaces them.
@@ -62,7 +62,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The human-readable name of the role.
+    /// The human-readable name of this kind of plugin.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -79,7 +79,7 @@ impl Role {
         matches!(self, Self::Resolver | Self::WriteMerger)
     }
 
-    /// Whether the plugin is called by [`Resolve::merge`]. A read then waits for that call if the owners differ.
+    /// Whether the plugin is a resolver that needs the values of siblings. A read waits for it if the owners differ.
     #[must_use]
     pub const fn sees_values(self) -> bool {
         matches!(self, Self::ReadMerger | Self::WriteMerger)
@@ -92,9 +92,9 @@ impl Role {
 /// dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    /// One past the last row of each conflict.
+    /// For each conflict, the index after its last row. Each row is one version.
     pub ends: Vec<u32>,
-    /// Coordinator of each version's dot.
+    /// The node id in each version's dot.
     pub nodes: Vec<u64>,
     /// Incarnation of each version's dot.
     pub incarnations: Vec<u64>,
@@ -102,21 +102,21 @@ pub struct Columns {
     pub counters: Vec<u64>,
     /// Hybrid logical clock of each version.
     pub written: Vec<u64>,
-    /// Size of each value in bytes.
+    /// The size of each version's value, in bytes.
     pub sizes: Vec<u32>,
     /// Flags of each version. Bit 0 marks a tombstone.
     pub marks: Vec<u8>,
-    /// Hash of each value.
+    /// The hash of each version's value.
     pub digests: Vec<u64>,
     /// Hash of each conflict's key, if known. This column is not passed to the plugin.
     pub keys: Vec<u64>,
 }
 
 impl Columns {
-    /// Bit of [`Self::marks`]: the version is a tombstone.
+    /// The flag in [`Self::marks`] that marks a version as a tombstone.
     pub const TOMBSTONE: u8 = 1;
 
-    /// Adds a row to the conflict that is being built; [`Self::close`] ends the conflict.
+    /// Adds a version to the conflict that is being built. [`Self::close`] ends the conflict.
     pub fn row(&mut self, dot: Dot, written: u64, size: u32, tombstone: bool, digest: u64) {
         let Dot { node: NodeId(node), incarnation, counter } = dot;
         self.nodes.push(node);
@@ -128,24 +128,23 @@ impl Columns {
         self.digests.push(digest);
     }
 
-    /// Ends the conflict whose rows were added since the last call.
+    /// Ends the current conflict, so that the versions added next belong to a new conflict.
     pub fn close(&mut self) {
         self.ends.push(u32::try_from(self.nodes.len()).unwrap_or(u32::MAX));
     }
 
-    /// Number of conflicts.
+    /// The number of conflicts in the batch.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// True when there is no conflict.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// The rows of conflict `i`.
+    /// The range of rows that hold the versions of conflict `i`.
     #[must_use]
     pub fn rows(&self, i: usize) -> core::ops::Range<usize> {
         let start = if i == 0 { 0 } else { self.ends[i - 1] as usize };
@@ -219,13 +218,13 @@ pub trait Resolve: Send + Sync {
 pub struct Siblings {
     /// The partition key, followed by the sort key.
     pub key: Bytes,
-    /// The metadata of the versions, as a single conflict.
+    /// The metadata of the siblings, as a batch that holds a single conflict.
     pub versions: Columns,
-    /// The value of each row of `versions`. A tombstone has an empty value.
+    /// The value of each sibling, in the order of `versions`. A tombstone has an empty value.
     pub values: Vec<Bytes>,
 }
 
-/// The result of [`Resolve::merge`].
+/// How a resolver has merged the values of siblings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
     /// Keep the versions at these zero-based indices. The list is sorted and not empty.
@@ -257,8 +256,8 @@ pub enum ResolveError {
     /// The resolver's result is not valid for the conflict.
     #[error("the resolver gave an invalid answer: {0}")]
     InvalidAnswer(String),
-    /// The node had no memory or no free slot for a plugin instance. The resolver is not at fault, and a retry may
-    /// succeed.
+    /// The node had no memory to run the plugin, or was running too many plugin instances. The resolver is not at
+    /// fault, and a retry may succeed.
     #[error("this node has no capacity to run the resolver now: {0}")]
     NoSpace(String),
 }

@@ -15,7 +15,7 @@ pub enum Table {
     Records,
     /// The epoch log: Raft entries and votes.
     Log,
-    /// Metadata of this data directory.
+    /// Metadata about the node's data directory.
     Meta,
     /// Hints for other owners, keyed by [`crate::protocol::job::HintId`].
     Hints,
@@ -24,10 +24,10 @@ pub enum Table {
 }
 
 impl Table {
-    /// All tables, in the order of their tags.
+    /// All tables of a store, in declaration order.
     pub const ALL: [Self; 5] = [Self::Records, Self::Log, Self::Meta, Self::Hints, Self::Digests];
 
-    /// A stable name, part of the stored format.
+    /// The name of the table. It is part of the stored format, and must not change.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -51,7 +51,7 @@ pub enum Durability {
     Sync,
 }
 
-/// One change of a batch.
+/// One modification in an atomic write batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// Set `key` to `value`.
@@ -139,11 +139,11 @@ pub struct StoreStats {
     pub engine: &'static str,
     /// Keys in [`Table::Records`], estimated.
     pub records_estimate: u64,
-    /// Bytes on disk.
+    /// The size of the store's files, in bytes.
     pub disk_bytes: u64,
     /// How scarce free disk space is.
     pub free: FreeSpace,
-    /// The byte counts from which `free` is derived. `None`: the store has no disk.
+    /// The free and the reserved bytes on the store's disk. `None` if the store has no disk.
     pub disk: Option<DiskSpace>,
     /// Batches applied since the store was opened.
     pub batches: u64,
@@ -151,7 +151,7 @@ pub struct StoreStats {
     pub fsyncs: u64,
     /// How long the engine has stalled writers since the store was opened, in microseconds.
     pub stall_us: u64,
-    /// The statistics of the shadow engine, if one is configured.
+    /// The statistics of the shadow engine (a second engine on trial), if one is configured.
     pub shadow: Option<ShadowStats>,
 }
 
@@ -160,53 +160,55 @@ pub struct StoreStats {
 pub struct DiskSpace {
     /// Bytes that the node can still write.
     pub free_bytes: u64,
-    /// With less free space, the store refuses writes.
+    /// The store refuses writes when the disk has fewer free bytes than this.
     pub reserve_bytes: u64,
 }
 
-/// The statistics of a shadow engine since the store was opened. A shadow engine gets the same batches as the primary
-/// engine, but serves no reads.
+/// The statistics of a shadow engine since the store was opened. A shadow engine is on trial: it gets the same writes
+/// as the primary engine, but serves no reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowStats {
-    /// The name of the shadow engine.
+    /// The name of the engine on trial.
     pub engine: &'static str,
     pub state: ShadowState,
-    /// Why the shadow engine stopped. Empty while it runs.
+    /// Why the engine on trial stopped. Empty while it runs.
     pub reason: String,
-    /// Batches that the shadow engine has applied.
+    /// The number of write batches that the engine on trial has applied.
     pub batches: u64,
-    /// Batches that the primary engine has applied and the shadow engine has not.
+    /// The number of write batches by which the engine on trial lags behind the primary engine.
     pub lag: u64,
-    /// The size of the batches that are queued for the shadow engine.
+    /// The size of the write batches that are queued for the engine on trial.
     pub queue_bytes: u64,
-    /// Existing entries that were copied from the primary engine to the shadow engine.
+    /// The number of existing entries that were copied from the primary engine to the engine on trial.
     pub filled: u64,
-    /// Entries that were compared between the two engines, after both had applied the same batches.
+    /// The number of entries compared between the primary engine and the engine on trial, both at the same write batch.
     pub compared: u64,
-    /// Compared entries that differed between the two engines.
+    /// The number of compared entries that differed between the primary engine and the engine on trial.
     pub differing: u64,
-    /// Human-readable descriptions of the first differences.
+    /// Human-readable descriptions of the first entries that differed between the primary engine and the engine on
+    /// trial.
     pub samples: Vec<String>,
-    /// Time that the primary engine spent writing the batches that both engines got, in nanoseconds. Excludes fsyncs.
+    /// Nanoseconds that the primary engine spent writing the batches that the engine on trial also got. Excludes
+    /// fsyncs.
     pub store_write_ns: u64,
-    /// Time that the shadow engine spent writing batches, in nanoseconds. Excludes fsyncs.
+    /// Nanoseconds that the engine on trial spent writing batches. Excludes fsyncs.
     pub write_ns: u64,
-    /// Bytes on disk.
+    /// The size of the files of the engine on trial, in bytes.
     pub disk_bytes: u64,
 }
 
-/// The life cycle of a shadow engine.
+/// The life cycle of a shadow engine: a second storage engine on trial, which gets all writes but serves no reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ShadowState {
     #[default]
     Opening,
-    /// The existing entries of the primary engine are being copied to the shadow engine.
+    /// The existing entries of the primary engine are being copied to the engine on trial.
     Filling,
-    /// The shadow engine has all data except the queued batches, and is compared with the primary engine.
+    /// The engine on trial has all data except the queued writes, and is being compared with the primary engine.
     Following,
-    /// The shadow engine was too slow for the load, missed batches and has stopped.
+    /// The engine on trial was too slow for the load, missed writes and has stopped.
     Behind,
-    /// The shadow engine has stopped with an error.
+    /// The engine on trial has stopped with an error.
     Failed,
 }
 
@@ -225,7 +227,7 @@ impl ShadowState {
         }
     }
 
-    /// Whether the shadow engine has stopped taking batches.
+    /// Whether the engine on trial has stopped taking writes.
     #[must_use]
     pub const fn has_ended(self) -> bool {
         matches!(self, Self::Behind | Self::Failed)
@@ -253,10 +255,10 @@ pub enum StoreError {
 /// decide how urgently to compact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FreeSpace {
-    /// There is no urgent need to reclaim space.
+    /// The disk has enough free space, so compaction is not urgent.
     #[default]
     Enough,
-    /// Client writes are rejected, or soon will be. The engine must reclaim space at any cost.
+    /// The disk is so full that client writes are rejected, or soon will be. The engine must reclaim space at any cost.
     Low,
     /// The remaining space is reserved for the epoch log, without which the node stops. The engine may only reclaim
     /// space that needs no copying.

@@ -16,8 +16,7 @@ pub type Reply = Result<Answer, OpError>;
 /// The answer to a request that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// A put or a delete succeeded. At least `acks` owners have stored the write, and at least `hints` fallback nodes a
-    /// hint.
+    /// A put or a delete succeeded on a write quorum of owners and, for a sloppy quorum, fallback nodes.
     Written {
         /// The timestamp of the write.
         written: Hlc,
@@ -35,11 +34,11 @@ pub enum Answer {
         versions: Vec<Version>,
         /// In causal keyspaces: the context of this read.
         context: Option<Context>,
-        /// For [`Session::read`]: the latest timestamp, tombstones included. Zero where a plugin merges the values.
+        /// The latest timestamp that the read saw, tombstones included, for the session token. Zero if a plugin merges
+        /// the values.
         latest: Hlc,
     },
-    /// A data type operation succeeded. At least `acks` owners have stored it, and at least `hints` fallback nodes a
-    /// hint.
+    /// A CRDT operation succeeded on a write quorum of owners and, for a sloppy quorum, fallback nodes.
     Applied {
         /// The timestamp of the new version.
         written: Hlc,
@@ -53,12 +52,12 @@ pub enum Answer {
     },
     /// The result of a query on a data type.
     Viewed {
-        /// `None`: the key is absent.
+        /// The data type's answer to the query. `None` if the key does not exist.
         answer: Option<Bytes>,
     },
-    /// A page of keys.
+    /// One page of the results of a range or a scan.
     Listed {
-        /// The keys, in order. Empty if the client requested only a count.
+        /// The keys that the range or scan found, in order. Empty if the client requested only a count.
         found: Vec<Listed>,
         /// The number of keys in the page.
         count: u64,
@@ -67,7 +66,7 @@ pub enum Answer {
         /// The size of all keys and values that were read for the page.
         read_bytes: u64,
     },
-    /// Changes for a watcher.
+    /// The changes that a watch request returns.
     Polled(Box<Polled>),
     /// The replies to the items of a batch.
     Batch {
@@ -77,7 +76,8 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The bytes of stored data that a get, a view or a page returns.
+    /// The size of the stored data that this answer returns to the client. Zero except for gets, CRDT queries and
+    /// listings.
     #[must_use]
     pub fn read_bytes(&self) -> usize {
         match self {

@@ -81,8 +81,8 @@ pub enum OpError {
     /// It is not known yet whether an earlier attempt applied this data type operation. This attempt was not applied.
     #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
     EarlierAttempt { silent: Vec<NodeId> },
-    /// This node's wall clock differs too much from those of most other nodes. A negative offset means that it is
-    /// behind.
+    /// This node's wall clock differs too much from those of most other nodes. A negative offset means that this node's
+    /// clock is behind.
     #[error(
         "this node's clock is {} ms {} those of most other nodes; nothing was written. Send the write to another node, \
          and correct this node's clock (NTP)",
@@ -112,7 +112,7 @@ fn forming(joined: u32, expected: u32) -> String {
     }
 }
 
-/// The unit of a size, as [`OpError::TooLarge`] shows it.
+/// The unit that the error message for an exceeded limit shows: bytes for a size, and none for a count.
 fn unit(what: &str) -> &'static str {
     if what.starts_with("the number") { "" } else { " bytes" }
 }

@@ -19,9 +19,9 @@ pub struct Ticket(pub u64);
 pub enum Input {
     /// A client request. Exactly one [`Effect::Reply`] with this ticket follows.
     Client { ticket: Ticket, request: Request },
-    /// A message from a peer, with the peer's clocks.
+    /// A message from a peer, with the readings of the peer's wall clock and hybrid logical clock.
     Peer { from: NodeId, clock: Clocks, message: Message },
-    /// A peer's clocks alone, which an idle peer sends periodically.
+    /// A peer's clock readings without a message. An idle peer sends them periodically.
     Clock { from: NodeId, clock: Clocks },
     /// The feature level that a peer's release supports. See [`crate::cluster::LEVEL`].
     Supports { peer: NodeId, level: u32 },
@@ -31,13 +31,13 @@ pub enum Input {
     Arrived { peer: NodeId },
     /// A gossip datagram whose sender the server has authenticated.
     Datagram { from: NodeId, incarnation: Incarnation, data: Bytes },
-    /// A job of [`Effect::Disk`] has ended.
+    /// A disk job that the node started has ended.
     Done(Done),
     /// The new state of the cluster, after the node has applied entries of the epoch log.
     Cluster(Arc<State>),
-    /// The timer for [`crate::node::Node::next_wake`] has fired.
+    /// The time that the node requested by [`crate::node::Node::next_wake`] has come, so its timers must run.
     Tick,
-    /// An operator requests anti-entropy of a partition (`None`: all) at once, including the writes of open epochs.
+    /// An operator requests immediate anti-entropy of a partition (`None`: all), including the most recent writes.
     Repair { partition: Option<PartitionId> },
     /// An operator requests a scrub of a partition (`None`: all that this node owns) at once.
     Scrub { partition: Option<PartitionId> },
@@ -50,10 +50,10 @@ pub enum Effect {
     Send { to: NodeId, message: Message },
     /// Send a gossip datagram. It may be lost.
     Datagram { to: NodeId, data: Bytes },
-    /// Run a job in its [`Job::queue`], and report its end with [`Input::Done`].
+    /// Run a disk job in the queue that [`Job::queue`] names, and report its end with [`Input::Done`].
     Disk(Job),
     /// Reply to a client request.
     Reply { ticket: Ticket, reply: Reply },
-    /// Propose an entry for the epoch log. A proposal may be lost: the logic repeats it until the state shows it.
+    /// Propose an entry for the epoch log. A proposal may be lost, so the node repeats it until the entry is applied.
     Propose { entry: Entry },
 }

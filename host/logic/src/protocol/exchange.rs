@@ -1,7 +1,8 @@
 //! The messages and disk jobs of anti-entropy, in which two owners compare a partition and exchange what differs.
 //!
-//! A session narrows down the differences in steps: the root digest, the bucket digests, the slice digests of a
-//! [`Sketch`], and the fingerprints of single records. The *initiator* sends the requests, and the *responder* answers.
+//! A session narrows down the differences as in a Merkle tree. It compares the partition's root digest, and then the
+//! digests of its *buckets* (hash ranges). It then compares *slices* of the differing buckets ([`Sketch`]), and finally
+//! the fingerprints (hashes) of single records. The *initiator* sends the requests, and the *responder* answers.
 
 use crate::index::digest::{BucketDigests, Range};
 use crate::model::id::{Epoch, Key};
@@ -16,65 +17,69 @@ pub enum SyncAsk {
     /// Asks whether the root digests of the two owners are equal.
     Root {
         range: Range,
-        /// A hash of the plugins that resolve conflicts in the range's keyspaces.
+        /// A hash of the plugins that resolve conflicts in the compared keyspaces. Both owners must use the same
+        /// plugins.
         plugin: u64,
-        /// The initiator's root digest of the range.
+        /// The root digest of the compared records on the owner that started anti-entropy.
         root: u128,
     },
-    /// Asks which records differ in the sketched buckets.
+    /// Sends finer digests of the hash buckets that differ, and asks which records in those buckets differ.
     Sketches {
         range: Range,
         /// Seeds every hash of the session, so that a hash collision does not recur in the next session.
         nonce: u64,
-        /// One sketch per bucket.
+        /// For each hash bucket that differs, the digests of its subdivisions (slices).
         sketches: Vec<Sketch>,
     },
-    /// Sends records to the responder, and requests records that the initiator lacks.
+    /// Sends records that the other owner may lack, and requests records that the sender lacks.
     Repair {
         range: Range,
-        /// The session's hash seed, with which the fingerprints in `wants` were computed.
+        /// The hash seed of this anti-entropy session, with which the fingerprints of the requested records were
+        /// computed.
         nonce: u64,
-        /// Records that the responder may lack.
+        /// Records that the receiving owner may lack.
         records: Vec<(Key, Record)>,
-        /// The fingerprints of the records that the initiator lacks.
+        /// The fingerprints (hashes) of the records that the sender lacks and requests.
         wants: Vec<Prints>,
-        /// In the first bucket of `wants`, skip the engine keys up to and including this key. Empty: skip none.
+        /// Resumes a transfer: in the first requested bucket, skip all storage keys up to and including this one.
+        /// Empty: skip none.
         after: Bytes,
     },
-    /// Requests all records of buckets that are empty on the initiator.
+    /// Requests all records of the hash buckets in which the sender has no records.
     Pull {
         range: Range,
-        /// The buckets, in ascending order.
+        /// The hash buckets whose records are requested, in ascending order.
         buckets: Vec<u16>,
-        /// Resume after this engine key. Empty: from the start.
+        /// The transfer resumes after this storage key. Empty: from the start.
         after: Bytes,
     },
 }
 
-/// The responder's answer to a [`SyncAsk`].
+/// An owner's answer to an anti-entropy request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncAnswer {
-    /// The root digests are equal.
+    /// The two owners have equal root digests, so they are in sync.
     Same,
-    /// The responder resolves this partition's conflicts with different plugins, so nothing is compared.
+    /// The two owners resolve this partition's conflicts with different plugins, so nothing is compared.
     Drift,
-    /// The root digests differ. Contains the low 64 bits of each bucket's digest.
+    /// The owners' root digests differ. Contains the low 64 bits of the digest of each hash bucket of the partition.
     Digests(Vec<u64>),
-    /// The responder's fingerprints in the slices that differ from the initiator's sketches.
+    /// The hashes of the answering owner's records, for those parts of the buckets in which the two owners' digests
+    /// differ.
     Lists {
-        /// One list for each bucket that differs.
+        /// One list of record hashes for each bucket in which the owners differ.
         lists: Vec<List>,
-        /// The number of sketches that the responder processed. The initiator must send the remaining sketches again.
+        /// How many of the request's buckets this answer covers. The requester must send the remaining buckets again.
         covered: u32,
     },
-    /// Records that the initiator may lack.
+    /// Records that the owner that started anti-entropy may lack.
     Records {
         records: Vec<(Key, Record)>,
         /// Whether further records did not fit into this message.
         more: bool,
-        /// The value of `after` with which the next [`SyncAsk::Pull`] or [`SyncAsk::Repair`] resumes.
+        /// The storage key after which the next request for records resumes.
         next: Bytes,
-        /// The number of the initiator's versions that the responder did not store.
+        /// The number of versions in the request that the answering owner did not store.
         refused: u32,
     },
     Refused(SyncRefused),
@@ -83,16 +88,17 @@ pub enum SyncAnswer {
 /// Why an owner refused an anti-entropy request. Nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SyncRefused {
-    /// The responder is in another epoch. The node that is behind must catch up first.
+    /// The answering owner is in another epoch than the requester. The node that is behind must catch up first.
     #[error("it is in epoch {0}")]
     OtherEpoch(Epoch),
-    /// The responder has reached its limit of concurrent anti-entropy requests.
+    /// The answering owner has reached its limit of concurrent anti-entropy requests.
     #[error("it is busy with other comparisons")]
     Busy,
-    /// The responder has records of a later epoch, and no digests of the range that exclude those records.
+    /// The answering owner has records of a later epoch than the compared one, and no digests that exclude those
+    /// records.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
-    /// In the responder's ring, the responder or the initiator does not own the partition.
+    /// According to the answering node's ring, one of the two nodes does not own the partition.
     #[error("one of the two nodes does not own that partition")]
     NotOwner,
     #[error("its store failed")]
@@ -102,76 +108,78 @@ pub enum SyncRefused {
     RingMismatch,
 }
 
-/// A compact summary of an owner's records in one bucket. Keys are hashed into 2^bits slices, each with one digest.
+/// A compact summary of an owner's records in one hash bucket. Keys are hashed into 2^bits slices, each with one
+/// digest.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sketch {
     pub bucket: u16,
-    /// The base-2 logarithm of the number of slices, from 0 to [`SLICE_BITS_MAX`].
+    /// The base-2 logarithm of the number of slices into which the bucket is divided, from 0 to [`SLICE_BITS_MAX`].
     pub bits: u8,
-    /// One digest per slice: the wrapping sum of the fingerprints of its records.
+    /// One digest for each slice of the bucket: the wrapping sum of the hashes of the slice's records.
     pub digests: Vec<u64>,
 }
 
-/// The base-2 logarithm of the maximum number of slices in a bucket. The largest sketch has 32 KiB of digests.
+/// Anti-entropy divides a hash bucket into at most 2^12 slices. Their digests then take 32 KiB.
 pub const SLICE_BITS_MAX: u8 = 12;
 
-/// The fingerprints of an owner's records in those slices of a bucket that differ from the other owner's sketch.
+/// The hashes of an owner's records in those slices of a hash bucket whose digests differ from the other owner's.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
-    /// The `bits` of the [`Sketch`] that this list answers.
+    /// The bucket is divided into 2^bits slices, as in the request that this list answers.
     pub bits: u8,
-    /// The slices that differ, in ascending order.
+    /// The slices of the bucket in which the two owners' digests differ, in ascending order.
     pub slices: Vec<u16>,
-    /// The sorted fingerprints of the records in `slices`.
+    /// The sorted hashes of the records in the slices that differ.
     pub prints: Vec<u64>,
-    /// Whether the list was truncated, so that further differences remain.
+    /// Whether the list of record hashes was truncated, so that further differences remain.
     pub more: bool,
 }
 
-/// Identifies records of a bucket by their fingerprints: 64-bit hashes of the nonce, the key and the record digest.
-/// With 32 bits, a transfer of two million records would occasionally lose a record to a collision.
+/// Identifies records of a bucket by their fingerprints: 64-bit hashes of the session's seed, the key and the record
+/// digest. With 32 bits, a transfer of two million records would occasionally lose a record to a collision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prints {
     pub bucket: u16,
-    /// Sorted in ascending order.
+    /// The hashes of the records, in ascending order.
     pub prints: Vec<u64>,
 }
 
 /// A local read for an anti-entropy session. [`crate::replica::sync`] executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// Get the bucket digests of a range from memory.
+    /// Get the digest of each hash bucket of a partition from memory.
     Digests(Range),
-    /// Compute the sketches of as many of these buckets as fit into one message.
+    /// Compute finer digests (one per slice) for as many of these hash buckets as fit into one message.
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
-    /// List the local fingerprints in the slices that differ from the peer's sketches.
+    /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// Find the local records that the peer's lists lack, and the listed records that this node lacks. With `after` (a
-    /// partition handover), find only the local records, and start the first list after that engine key.
+    /// Compare the peer's record hashes with the local records, to find the records that either side lacks. A partition
+    /// handover sets `after`: it finds only records that the peer lacks, and resumes after that storage key.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
-    /// Read the `sent` records whose local digest differs after the merge, and the records that the peer `wants`. The
-    /// first wanted bucket starts after the engine key `after`.
+    /// Read the records to send back to the peer: those that it `wants`, and those that it `sent` if the merged local
+    /// record differs. The first wanted bucket starts after the storage key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
-    /// Read the records of these buckets in order, after the engine key `after`. With `whole`, a damaged record fails
-    /// the read.
+    /// Read the records of these hash buckets in order, after the storage key `after`. If `whole` is set, a damaged
+    /// record fails the read.
     Page { range: Range, buckets: Vec<u16>, after: Bytes, whole: bool },
 }
 
-/// The result of an anti-entropy [`Work`] item.
+/// The result of a local read for anti-entropy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// The bucket digests of the range. `None`: this node has no digests for that range and epoch.
+    /// The digest of each hash bucket of a partition. `None`: this node has no digests for the requested epoch.
     Digests(Option<BucketDigests>),
-    /// The sketches of as many buckets as fit into one message, in order, and at least one.
+    /// The finer digests (one per slice) of as many requested buckets as fit into one message, and of at least one.
     Sketches(Vec<Sketch>),
-    /// The contents of a [`SyncAnswer::Lists`].
+    /// The hashes of the local records where the peer's digests differ, to be sent as [`SyncAnswer::Lists`].
     Lists { lists: Vec<List>, covered: u32 },
-    /// The contents of a [`SyncAsk::Repair`]. If `more` is set, further records follow after the engine key `next`.
+    /// The records that the peer lacks, and the hashes of those that this node lacks. If `more` is set, further records
+    /// follow after the storage key `next`.
     Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes },
-    /// The contents of a [`SyncAnswer::Records`].
+    /// The records to send to the peer, as [`SyncAnswer::Records`].
     Records { records: Vec<(Key, Record)>, more: bool, next: Bytes },
-    /// The store failed to read, or the peer's sketch was malformed.
+    /// The store failed to read, or the peer sent malformed digests.
     Failed,
 }
 
@@ -199,7 +207,7 @@ impl SyncAsk {
         }
     }
 
-    /// The approximate encoded size in bytes.
+    /// The approximate encoded size of the request, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         24 + match self {
@@ -214,7 +222,7 @@ impl SyncAsk {
 }
 
 impl SyncAnswer {
-    /// The approximate encoded size in bytes.
+    /// The approximate encoded size of the answer, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         24 + match self {

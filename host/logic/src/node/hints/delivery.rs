@@ -1,4 +1,4 @@
-//! Delivers stored hints to their owners, one window at a time, and removes those that an owner has acknowledged.
+//! Delivers stored hints to their owners, one batch (*window*) at a time, and removes each acknowledged hint.
 
 use super::{CountState, HintJobFor, HintMeta, HintQueue, Phase, WINDOW_MIN};
 use crate::cluster::RingDigest;
@@ -24,12 +24,12 @@ impl Node {
         }
     }
 
-    /// When hinted handoff next needs a tick.
+    /// When the next timer of hinted handoff is due.
     pub(crate) fn hints_wake(&self) -> Option<MonoUs> {
         self.hints.next_wake(|owner, pending| self.is_deliverable(owner, pending))
     }
 
-    /// The node that a hint goes to, normally its owner. `None` if there is no receiver now.
+    /// The node to deliver a hint to, normally the owner that missed the write. `None` if there is no receiver now.
     ///
     /// If that owner has lost the partition, a hint that counted towards a quorum goes to a current owner.
     fn hint_receiver(&self, hint: &Hint) -> Option<NodeId> {
@@ -41,14 +41,14 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // Other owners acknowledged this write, and the new owner fetched it from them during the move.
+        // The hint is obsolete: other owners stored the write, and the partition's new owner has copied their data.
         if !hint.counted {
             return None;
         }
         owners.iter().copied().find(|other| *other == self.me || self.is_linked(*other))
     }
 
-    /// Loads the next window of an owner's hints, if the owner is reachable and no pause is running.
+    /// Loads the next batch of hints for an owner, if the owner is reachable and delivery is not paused.
     fn deliver_hints(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let deliverable = self.hints.queues.get(&owner).is_some_and(|queue| self.is_deliverable(owner, &queue.pending));
         let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
@@ -62,7 +62,7 @@ impl Node {
         self.hint_job(step, HintJobFor::Load(owner), HintWork::Load { owner, after, count_max, bytes_max });
     }
 
-    /// Sends a window of hints that the store has loaded.
+    /// Sends a batch of hints that a disk job has loaded.
     pub(super) fn on_hints_loaded(
         &mut self,
         step: &mut Step<'_>,
@@ -93,7 +93,7 @@ impl Node {
             let kept = HintMeta { id: hint.id, bytes: hint.bytes(), counted: hint.counted };
             let Some(to) = to else {
                 if kept.counted && !self.state.is_dropped(hint.key.keyspace) {
-                    // No owner is reachable. Keep the hint for a later pass.
+                    // No owner is reachable. Keep the hint for a later attempt.
                     queue.pause = true;
                 } else {
                     queue.finished.push(kept);
@@ -103,7 +103,7 @@ impl Node {
             };
             queue.sent.insert(tag, kept);
             self.hints.tags.insert(tag, (owner, to));
-            // The hint is deleted after the acknowledgement, so the owner must fsync it.
+            // This node deletes the hint once it is acknowledged, so the owner must fsync the write first.
             let (fresh, ordered, ring_digest, durability) = (false, false, RingDigest::default(), Durability::Sync);
             let Hint { key, version, superseded, .. } = hint;
             if to == self.me {
@@ -132,11 +132,11 @@ impl Node {
         self.try_end_window(step, owner);
     }
 
-    /// Ends a pass that has reached the last of an owner's hints.
+    /// Ends a scan that has reached the last stored hint for an owner. A new scan follows if hints remain.
     fn end_hint_pass(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
         if queue.after.is_none() && queue.changing == 0 && !queue.grown {
-            // A whole pass found no hint, so all are delivered. Reset the counts in case they have drifted.
+            // A full scan found no hint for this owner. Reset the counters of pending hints, in case they have drifted.
             self.hints.bytes -= queue.pending.bytes;
             queue.pending = HintCount::default();
         }
@@ -179,7 +179,7 @@ impl Node {
                 queue.finished.push(kept);
                 self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // Peers never answer `NotApplied`.
+            // Any other refusal is permanent, so drop the hint. `NotApplied` is listed although peers never send it.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }
@@ -192,7 +192,7 @@ impl Node {
         true
     }
 
-    /// Once a whole window is answered, removes its finished hints from the store and continues with the next window.
+    /// Once a whole batch of hints is answered, removes the finished hints from the store and loads the next batch.
     fn try_end_window(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
         if queue.phase != Phase::Sent || !queue.sent.is_empty() {
@@ -202,13 +202,14 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // A busy owner restarts the pass. Otherwise refused hints wait for the next pass, so they block no others.
+            // If the owner was busy, restart at the first hint. Otherwise skip the refused hints until the next scan,
+            // so that they block no others.
             queue.after = queue.after.filter(|_| !busy);
             // Pause only briefly if the busy owner accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
             queue.at += self.limits.hint_retry_ms * 1_000 / part;
         }
-        // Shrink the window to what a busy owner accepted, and double it again once the owner keeps up.
+        // Shrink the batch to the number of hints that a busy owner accepted. Double the batch once the owner keeps up.
         let grown = if 2 * queue.window < self.limits.hint_window_max { 2 * queue.window } else { 0 };
         queue.window = if busy { finished.len().max(WINDOW_MIN) } else { grown };
         if !finished.is_empty() {
@@ -219,7 +220,7 @@ impl Node {
         self.deliver_hints(step, owner);
     }
 
-    /// Gives up on the hints in flight to an owner. A new pass starts after a pause.
+    /// Gives up on the hints in flight to an owner. After a pause, delivery restarts at the first stored hint.
     pub(super) fn window_lost(&mut self, step: &mut Step<'_>, owner: NodeId) {
         let Some(queue) = self.hints.queues.get_mut(&owner) else { return };
         for tag in core::mem::take(&mut queue.sent).into_keys() {
@@ -232,7 +233,7 @@ impl Node {
         }
     }
 
-    /// Pauses the delivery to an owner. It then restarts at the first hint.
+    /// Pauses hint delivery to an owner. After the pause, delivery restarts at the first stored hint.
     pub(super) fn pause_hints(&mut self, step: &mut Step<'_>, owner: NodeId) {
         if let Some(queue) = self.hints.queues.get_mut(&owner) {
             queue.phase = Phase::Idle;
@@ -242,7 +243,7 @@ impl Node {
         self.reconcile_hints(step);
     }
 
-    /// Starts delivery when the link to `node` comes up, and gives up on the hints in flight when it breaks.
+    /// Starts hint delivery when `node` connects, and gives up on the hints in flight when `node` disconnects.
     pub(crate) fn hints_link(&mut self, step: &mut Step<'_>, node: NodeId, up: bool) {
         if !up {
             for owner in self.hints_sent_to(node) {
@@ -254,7 +255,7 @@ impl Node {
         }
     }
 
-    /// The owners whose hints are in flight to `node`. A hint can go to another node than the one it was stored for.
+    /// The owners whose hints are in flight to `node`. After a partition move, a new owner gets a former owner's hints.
     fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
     }

@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether `node` is this node, or is linked and alive according to gossip.
+    /// Whether `node` is this node, or is connected and alive according to gossip.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         node == self.me || self.is_linked(node) && self.is_alive(node)
     }
@@ -29,7 +29,8 @@ impl Node {
         self.state.members.get(&node).is_some_and(|member| member.state != MemberState::Leaving)
     }
 
-    /// The candidate fallback nodes for these owners. This node comes first, as its disk is nearest. The others rotate.
+    /// The reachable non-owners that could store hints for a sloppy write. This node comes first, as it needs no
+    /// network hop. The other candidates follow in round-robin order.
     pub(crate) fn fallback_nodes(&self, owners: &[NodeId]) -> Vec<NodeId> {
         let may = |node: &NodeId| !owners.contains(node) && self.can_be_fallback(*node) && self.is_reachable(*node);
         let mut all: Vec<NodeId> = self.state.members.keys().copied().filter(may).collect();
@@ -128,7 +129,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Without an incarnation this node does not know yet which timestamps it has reported as drained.
+            // Until the epoch log admits this process, it does not know which old timestamps tombstone GC forbids in
+            // hints.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }
@@ -146,7 +148,7 @@ impl Node {
         let (sent_in, current) = (hint.version.epoch, self.state.epoch);
         match verdict.and_then(|()| self.store_hint(step, hint, durability, waiter)) {
             Ok(()) => {}
-            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes it choose the owners again.
+            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes the coordinator retry.
             Err(Refused::NotOwner) if sent_in < current => {
                 self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current });
             }
@@ -154,7 +156,7 @@ impl Node {
         }
     }
 
-    /// Checks that this node may store the hint, and will be able to deliver it.
+    /// Checks that a hint is valid, that its target owns the key, and that this node may act as a fallback node.
     fn check_fallback(&mut self, owner: NodeId, key: &Key, version: &Version) -> Result<(), Refused> {
         let damaged = value_digest(version.value.as_deref()) != version.digest;
         if damaged || key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
@@ -170,7 +172,7 @@ impl Node {
         if may { Ok(()) } else { Err(Refused::NotOwner) }
     }
 
-    /// Reports to the waiting write whether its hint was stored.
+    /// Reports to the coordinator of a sloppy write whether this node has stored the hint.
     pub(crate) fn answer_store_hint(&mut self, step: &mut Step<'_>, waiter: HintWaiter, outcome: WriteOutcome) {
         match waiter {
             HintWaiter::None => {}

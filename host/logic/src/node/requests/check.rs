@@ -20,8 +20,8 @@ impl Node {
             return Err(OpError::Forming { joined, expected });
         }
         let (bytes, operations) = (request.bytes(), request.operation.count());
-        // A request may exceed either limit if it runs alone. It could never be served otherwise, and has its own
-        // limits.
+        // A request that runs alone may exceed the node's limits on memory and operations, as it could never be served
+        // otherwise. Its own size is limited separately.
         let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
         let running = self.operations();
         if full || running > 0 && running + operations > self.limits.operations_max {
@@ -53,7 +53,7 @@ impl Node {
         self.clock_off(now).map_or(Ok(()), |offset_ms| Err(OpError::ClockOff { offset_ms }))
     }
 
-    /// Checks an `Apply` or a `View`. Only keyspaces with a data type accept them.
+    /// Validates a CRDT operation or query. Only keyspaces with a data type accept them.
     fn check_typed(&self, request: &Request, key: &Key, (what, bytes): (&'static str, &Bytes)) -> Result<(), OpError> {
         too_large(what, bytes.len(), self.limits.value_bytes_max)?;
         self.check_key(request, key)?;
@@ -156,7 +156,7 @@ impl Node {
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
         self.keyspace(keyspace)?;
-        // While the replication factor changes, the smaller one applies.
+        // While the replication factor changes, the smaller of the old and the new value limits the quorum.
         let n = self.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
         if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
             return Err(OpError::Invalid(format!(

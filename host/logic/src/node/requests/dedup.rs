@@ -1,9 +1,9 @@
-//! Deduplicates retries of operations on data types, whichever node coordinates them.
+//! Deduplicates retries of operations on data types (CRDTs), whichever node coordinates them.
 //!
-//! An operation that is applied twice counts twice. So before a coordinator applies a retry, it asks all replicas of
-//! the key for a receipt ([`crate::index::receipt`]). One receipt proves that the operation was applied, and the
-//! coordinator only replicates the resulting state again. If no replica has a receipt, the coordinator applies the
-//! operation.
+//! An operation that is applied twice counts twice. So each replica stores a *receipt*, the id of the operation,
+//! together with the resulting state ([`crate::index::receipt`]). Before a coordinator applies a retry, it asks all
+//! replicas of the key for a receipt. If one replica has it, the coordinator only replicates the resulting state again.
+//! If no replica has it, the coordinator applies the operation.
 //!
 //! A replica without a receipt also promises not to apply an earlier attempt, which may still be in a queue. The
 //! promise is a *claim*: the timestamp of the latest attempt that asked. An attempt with an earlier timestamp ends
@@ -17,7 +17,7 @@
 //!
 //! States move with a partition, but receipts do not. So after a ring change the coordinator asks all members, for as
 //! long as receipts are kept: a former owner may have applied the operation. The receipts of a removed member are lost.
-//! It counts as a replica that does not answer, for operations that are older than its removal.
+//! For operations older than the removal, that member counts as a replica that does not answer.
 
 use crate::cluster::{Keyspace, RingDigest, State};
 use crate::coordinator::retry::RequestId;
@@ -39,16 +39,16 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A longer gap between two ticks means that the process was paused. Gossip takes longer than this to declare it dead.
+/// If two timer ticks are further apart than this, the process was paused. Gossip needs longer to declare a node dead.
 const PAUSE_US: MonoUs = 1_500_000;
-/// How long after a pause a node treats operations as retries. They may have waited in its socket buffers.
+/// How long after a process pause a node treats CRDT operations as retries. They may have waited in socket buffers.
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
-/// How long a coordinator waits before it asks a replica again.
+/// How long the coordinator of a retry waits before it asks a replica again about earlier attempts.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
-/// The maximum number of claims of one retry. It claims again when a concurrent retry has a later claim.
+/// How often a retry tries to fence off other attempts of its operation. A concurrent retry can outbid each try.
 const CLAIMS_MAX: u8 = 3;
 
-/// A retry of an operation on a data type, while its coordinator asks the replicas for a receipt.
+/// A retried CRDT operation, while its coordinator asks the replicas whether an earlier attempt was applied.
 #[derive(Debug)]
 pub(crate) struct DedupOp {
     request: Request,
@@ -56,49 +56,52 @@ pub(crate) struct DedupOp {
     operation: Bytes,
     id: ReceiptId,
     claim: Hlc,
-    /// The number of claims that this retry has made.
+    /// How often this retry has asked the replicas to fence off other attempts of the operation.
     claims: u8,
-    /// Replicas that have not answered.
+    /// The replicas that have not yet reported whether they applied an earlier attempt.
     unanswered: BTreeSet<NodeId>,
 }
 
 /// The result of asking the replicas about the earlier attempts of an operation.
 #[derive(Clone, Debug)]
 pub(crate) struct DedupResult {
-    /// The claim under which the retry may be applied.
+    /// The fencing timestamp of the retry. The replicas have promised to apply no attempt with an earlier timestamp.
     pub(crate) claim: Hlc,
-    /// If a replica has a receipt: the dot of a version that contains the operation, and that replica's record.
+    /// Set if an earlier attempt was applied: the dot of a version that contains it, and the reporting replica's
+    /// record.
     pub(crate) known: Option<(Dot, Record)>,
 }
 
-/// The latest claim on each operation at this replica, and the recent cluster events that deduplication depends on. The
-/// number of claims is bounded, and the oldest is evicted first.
+/// This replica's state for deduplicating CRDT operations: a fencing timestamp (*claim*) per operation, and recent
+/// cluster events. The number of claims is bounded, and the oldest is evicted first.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
     latest: BTreeMap<ReceiptId, Hlc>,
     order: VecDeque<ReceiptId>,
-    /// The current ring digest, and when this process first saw it. The ring may have changed just before its start.
+    /// The current ring's digest, and when this process first saw it. A start counts as a ring change, as one may have
+    /// just happened.
     ring: (RingDigest, MonoUs),
     /// Members that are unreachable or were removed recently, and since when.
     away: BTreeMap<NodeId, MonoUs>,
-    /// The time of the last tick.
+    /// The time of the last timer tick, to detect a pause of this process.
     last_tick: MonoUs,
-    /// Until this time, after a pause, all operations are treated as retries.
+    /// After a pause of this process, all CRDT operations are treated as retries until this time.
     dedup_until: MonoUs,
-    /// When a link to a peer last came up.
+    /// When this node last connected to any peer.
     linked: MonoUs,
 }
 
 impl Claims {
-    /// Keeps at most `max` claims, and at least one.
+    /// Creates an empty table for the fencing timestamps of up to `max` operations, and of at least one.
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let ring = (RingDigest::default(), 0);
         Self { max: max.max(1), latest, order, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
 
-    /// Records the claim of an attempt. Fails with the existing claim if that is later.
+    /// Fences off the attempts of an operation that are older than `claim`. Fails with the current fence if it is
+    /// later.
     fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
         match self.latest.insert(id, claim) {
             Some(latest) if latest > claim => {
@@ -116,7 +119,7 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether the attempt with this claim may still be applied on this replica.
+    /// Whether this replica may still apply an attempt of an operation, because no later attempt has fenced it off.
     pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
         self.latest.get(&id).is_none_or(|latest| *latest <= claim)
     }
@@ -129,16 +132,16 @@ const fn made_ms(id: RequestId) -> Option<u64> {
 }
 
 impl DedupOp {
-    /// The error at the deadline.
+    /// The error for a retry that timed out because some replicas did not report on its earlier attempts.
     pub(crate) fn timed_out(&self) -> OpError {
         OpError::EarlierAttempt { silent: self.unanswered.iter().copied().collect() }
     }
 }
 
 impl Node {
-    /// Records the removed members and the ring change of a new cluster state.
+    /// Records when members were removed and when the ring changed. Both decide which nodes a retry must ask.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup all removals look new, so skip those that are older than the lifetime of receipts.
+        // At startup all member removals look new. Skip those that are older than the deduplication period.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -167,7 +170,7 @@ impl Node {
         }
     }
 
-    /// Records that a link to a peer came up.
+    /// Records the time of a reconnect. Operations that were already waiting then count as possible retries.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
@@ -187,7 +190,7 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // Allow for the clock offset twice: between the nodes, and between a node and the client.
+        // Allow for the maximum clock skew twice: between the nodes, and between a node and the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -198,7 +201,7 @@ impl Node {
         nodes
     }
 
-    /// Returns the receipt id if the operation may be a retry whose outcome this node does not know.
+    /// Returns the deduplication id of a CRDT operation if it may be a retry whose outcome this node does not know.
     pub(crate) fn needs_dedup(
         &self,
         step: &Step<'_>,
@@ -238,7 +241,8 @@ impl Node {
         Ok(())
     }
 
-    /// Sends all replicas a claim greater than `above`. It gets a new tag, so answers to an earlier claim are ignored.
+    /// Asks all replicas to fence off earlier attempts of an operation, with a timestamp greater than `above`. The
+    /// request gets a new tag, so answers to earlier rounds are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.remove_op(tag) else { return };
@@ -251,13 +255,13 @@ impl Node {
         self.send_claim(step, tag);
     }
 
-    /// Sends the claim to the replicas that have not answered. A timer repeats this, as answers get lost and replicas
-    /// can be busy.
+    /// Sends a retry's deduplication request to the replicas that have not answered. A timer repeats this, as answers
+    /// get lost and replicas can be busy.
     pub(crate) fn send_claim(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
         self.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
-        // Ask this node last, because its immediate answer may end the claim.
+        // Ask this node last, because its immediate answer may end the deduplication round.
         let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.me);
         for replica in replicas {
@@ -269,14 +273,15 @@ impl Node {
         }
     }
 
-    /// Serves a coordinator's deduplication request.
+    /// Serves a coordinator that asks whether this replica has applied an earlier attempt of a CRDT operation.
     pub(crate) fn serve_dedup(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
         if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, key, of) {
             self.send(step, from, Message::Written { tag, outcome });
         }
     }
 
-    /// Records the claim and looks up the receipt. The lookup is a write job, so it runs after all queued writes.
+    /// Fences off earlier attempts of an operation, and looks up whether this replica has applied one. The lookup is a
+    /// write job, so it runs after all queued writes.
     fn dedup_local(
         &mut self,
         step: &mut Step<'_>,
@@ -288,7 +293,7 @@ impl Node {
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));
         }
-        // If this node does not know the keyspace yet, it has applied nothing there.
+        // A node that does not know the keyspace yet cannot have applied the operation.
         let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
         let policy = policy.ok_or(WriteOutcome::DedupAnswer(None))?;
         let (dot, epoch) = (Dot::default(), self.state.epoch);
@@ -299,7 +304,7 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a replica's answer to a claim. Returns false if `tag` does not belong to a [`DedupOp`].
+    /// Handles a replica's report on earlier attempts of an operation. Returns false if `tag` belongs to no such query.
     pub(crate) fn dedup_answered(
         &mut self,
         step: &mut Step<'_>,
@@ -320,17 +325,17 @@ impl Node {
             WriteOutcome::StaleTimestamp { .. } => {
                 self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
-            // The timer will ask this replica again.
+            // After any other answer, the retry timer asks this replica again.
             _ => {}
         }
         true
     }
 
-    /// Ends the deduplication, and starts the quorum read of the operation.
+    /// Ends the search for earlier attempts of a CRDT operation, and starts the operation's quorum read.
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
         let dedup = DedupResult { claim: op.claim, known };
-        // The request now needs one more operation, for its quorum read.
+        // The quorum read counts as one more running operation, so check the node's limit again.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

@@ -18,14 +18,14 @@ use bytes::Bytes;
 /// Which node coordinates a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Route {
-    /// This node.
+    /// This node coordinates the request.
     Local,
-    /// An owner of this keyspace and partition.
+    /// The request is forwarded to an owner of this keyspace and partition.
     Forward((KeyspaceId, PartitionId)),
 }
 
 impl Node {
-    /// Handles a request from a client, or one that another node has forwarded. The waiter gets exactly one reply.
+    /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
     pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
         let unknown = self.unknown_if_retry(&request);
         if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, waiter, request)) {
@@ -37,7 +37,7 @@ impl Node {
         self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
     }
 
-    /// Starts a checked request. `Ok` means that the waiter has its reply, or that a running operation will send it.
+    /// Starts a validated request. `Ok` means that the reply was sent, or that a running operation will send it.
     fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
         let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
@@ -74,7 +74,7 @@ impl Node {
             (Target::Key(key, _), _) => self.route_key(request, key, is_forwarded),
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
             (Target::Span(span), _) => Ok(self.route_span(span, is_forwarded)),
-            // Each item has its own route.
+            // The items of a batch are routed one by one later.
             (Target::Items(_), _) => Ok(Route::Local),
         }
     }
@@ -92,7 +92,7 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = is_causal && !reads;
         if is_forwarded {
-            // If this node is not an owner, it and the sender have different rings. A third hop would not help.
+            // If this node is not an owner, the forwarding node has a different ring. Forwarding again would not help.
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
         let reaches_owner =
@@ -150,7 +150,7 @@ impl Node {
             // Each item gets a request id of its own, so that a retried batch deduplicates item by item.
             let request_id = batch.request_id.map(|id| item_id(id, item));
             let expires_ms = expires_ms.or(batch.expires_ms);
-            // Owners of the first release support only a TTL, not an expiry time.
+            // Also send the expiry time as a TTL, because nodes that run the first release support only a TTL.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
             let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
             let request =

@@ -18,7 +18,7 @@ const fn is_local_failure(error: &OpError) -> bool {
 }
 
 impl Node {
-    /// Forwards a request to an owner of `place`. It prefers a live owner, and skips those in `tried`.
+    /// Forwards a request to an owner of its partition. Prefers a live owner, and skips the owners in `tried`.
     ///
     /// An owner qualifies only if its release is known to support the whole request: see [`Request::level`].
     pub(crate) fn forward(
@@ -40,7 +40,8 @@ impl Node {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
         let fit = |owner: &&NodeId| self.is_linked(**owner) && !tried.contains(owner) && self.supports(**owner, level);
-        // A watcher stays with its owner: any other one needs a replay.
+        // A watcher stays with the owner that it last polled, because any other owner would have to rescan the watched
+        // keys.
         let followed = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
             _ => None,
@@ -77,7 +78,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether every owner can find out the outcome of an earlier attempt of an operation ([`super::dedup`]).
+    /// Whether all members run a release that deduplicates retried CRDT operations across nodes ([`super::dedup`]).
     fn owners_dedup(&self) -> bool {
         self.state.level > 0
     }
@@ -88,7 +89,7 @@ impl Node {
         let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             _ if *to != from => {}
-            // This attempt wrote nothing, but the earlier one may have. The outcome stays unknown.
+            // The retry wrote nothing, but the first attempt may have. The client still gets "outcome unknown".
             Err(error) if unknown.is_some() && is_local_failure(&error) => {
                 self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
             }
@@ -112,7 +113,7 @@ impl Node {
         }
     }
 
-    /// Handles a broken link to the owner that coordinates a forwarded request.
+    /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
         let can_dedup = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();

@@ -9,13 +9,13 @@ use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{ReadOutcome, Tag, WriteOutcome};
 
-/// How an operation ended. This decides whether it lingers, repairs owners or leaves hints.
+/// How an operation ended. This decides whether it waits for slow owners, repairs stale owners or leaves hints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Success,
     /// The operation timed out, so slow owners get no more time.
     Deadline,
-    /// Any other error.
+    /// The operation failed with an error other than a timeout.
     Failure,
 }
 
@@ -35,10 +35,11 @@ impl Node {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // Linger only if an unanswered owner is linked. An owner that reconnects meanwhile also gets the write.
+                // Wait only if an owner that has not answered is connected. An owner that reconnects meanwhile also
+                // gets the write.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
-                // The local store will still write the version. Hints and retries need the dot that it allocates.
+                // Also wait while the local store allocates the write's dot, because hints and retries need that dot.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
@@ -51,7 +52,7 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
-        // This must linger even beyond the limits: otherwise a retry would apply the operation a second time.
+        // Keep an unfinished CRDT operation even beyond the limits. Otherwise a retry would apply it a second time.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.read_repair(step, tag, ending);
         if must || stays && !full {
@@ -83,15 +84,15 @@ impl Node {
         self.remove_op(tag);
     }
 
-    /// Records under its request id that a write has an unknown outcome, so that a retry continues it.
+    /// Records under its request id that a write has an unknown outcome, so that a retry resumes the same write.
     fn remember_unknown(&mut self, tag: Tag) {
         if let Some(Op { kind: Kind::Write { op, request: Some(request) }, .. }) = self.ops.get(&tag) {
             self.request_ids.end(*request, op.identity(), &Err(op.timed_out()));
         }
     }
 
-    /// Extends the deadline of a write whose dot the local store is still allocating. Returns whether it did. Such a
-    /// write waits without a time limit.
+    /// Extends the deadline of a write for as long as the local store is allocating its dot. Returns whether the
+    /// deadline was extended.
     pub(crate) fn waits_for_dot(&mut self, step: &Step<'_>, tag: Tag) -> bool {
         let until = step.now.mono_us + self.limits.hint_after_ms * 1_000;
         let Some(Op { kind: Kind::Write { op, .. }, deadline, .. }) = self.ops.get_mut(&tag) else { return false };
@@ -103,7 +104,7 @@ impl Node {
         op.is_allocating_dot()
     }
 
-    /// Handles an owner's answer to a write that has already replied.
+    /// Handles an owner's answer to a write whose client already has its reply.
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.lacks_dot() {
@@ -118,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Handles an owner's answer to a read that has already replied.
+    /// Handles an owner's answer to a read whose client already has its reply.
     pub(crate) fn found_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.answered_late(owner, outcome);

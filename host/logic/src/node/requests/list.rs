@@ -20,7 +20,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A page takes longer than a single record, so another owner is asked after this many times the usual wait.
+/// A range or scan waits this many times longer than a single-key read before it hedges by asking another owner.
 const HEDGE_FACTOR: u64 = 10;
 
 impl Node {
@@ -38,7 +38,7 @@ impl Node {
         Ok(())
     }
 
-    /// Creates the quorum read of a page from the current owners.
+    /// Creates the quorum read of one page of a range or a scan, from the current owners.
     pub(crate) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
         let policy = self.keyspace(listing.span.keyspace)?.policy();
         let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
@@ -46,7 +46,7 @@ impl Node {
         if owners.len() < usize::from(needed) + old.len() {
             return Err(OpError::NotUpgraded { nodes: old });
         }
-        // Owners whose release has no range reads are never asked. The others are enough for the quorum.
+        // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
         let (spread, _) = self.spread(&owners, &[], quorum.1)?;
         let op = ListOp::new(listing, owners, (needed, spread), policy).with_quorum(quorum.0).without(&old);
@@ -78,13 +78,13 @@ impl Node {
         }
     }
 
-    /// Whether a local record in `span` may lack a write that this node has acknowledged.
+    /// Whether a local record in the key range may lack an acknowledged write, because of disk corruption.
     pub(crate) fn span_may_lack_writes(&self, span: &Span) -> bool {
         let bits = self.state.partition_bits;
         self.scrub.may_lack_writes_at(|key: &Key| span.contains(&key.engine_key(bits)))
     }
 
-    /// Handles an owner's answer to the request for a page.
+    /// Handles an owner's answer to the request for one page of a range or a scan.
     pub(crate) fn on_listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         if op.awaits_plugin() {
@@ -107,7 +107,7 @@ impl Node {
         }
     }
 
-    /// Carries out the next action of a page read.
+    /// Advances the quorum read of a range or a scan: asks more owners, merges their answers, or fails.
     pub(crate) fn advance_list(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
         match next {
             Next::Wait => {}
@@ -119,7 +119,8 @@ impl Node {
         }
     }
 
-    /// Merges the pages of R owners and repairs stale owners. Then calls the keyspace's plugin if a key needs it.
+    /// Merges the keys that R owners listed, and repairs stale owners. Then calls the keyspace's plugin if a key needs
+    /// it.
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;
@@ -138,7 +139,7 @@ impl Node {
         if inputs.is_empty() {
             return self.extend_page(step, tag, found, stop);
         }
-        // The plugin may have been quarantined, released or upgraded during the read.
+        // The plugin may have been stopped (quarantined), restarted or upgraded during the read.
         match self
             .keyspace(found[0].listed.key.keyspace)
             .and_then(|keyspace| check_quarantine(keyspace).map(|()| keyspace))
@@ -158,7 +159,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Plugin(PluginJob { job, key, plugin: policy.resolver, input, until: *until })));
     }
 
-    /// Runs read repair for a key on which the owners' pages differ.
+    /// Runs read repair for a key on which the owners differed in a range or a scan.
     fn repair_listed(&mut self, step: &mut Step<'_>, policy: Policy, key: Key, held: Vec<(NodeId, Record)>) {
         let owners: Vec<NodeId> = held.iter().map(|(owner, _)| *owner).collect();
         let mut read = ReadOp::new(key.clone(), owners, held.len() as u8, policy);
@@ -167,7 +168,7 @@ impl Node {
         self.send_repairs(step, &key, repairs);
     }
 
-    /// Applies the plugin's output to the keys of a page.
+    /// Replaces the siblings or CRDT states in a page of results with the values that the plugin computed from them.
     pub(crate) fn on_list_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let (policy, show) = (op.policy(), op.listing().show);
@@ -191,7 +192,7 @@ impl Node {
                 | (Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))), Role::WriteMerger) => {
                     return self.reject_busy(step, tag);
                 }
-                // The reader gets the siblings, as for a get.
+                // The resolver failed, so the client gets the unmerged siblings, as in a single-key read.
                 _ => {}
             }
             listed.versions.retain(|version| !version.is_tombstone());
@@ -200,7 +201,7 @@ impl Node {
         self.extend_page(step, tag, found, stop);
     }
 
-    /// Adds the merged keys to the page. Replies if the page is complete, and otherwise reads on.
+    /// Adds merged keys to the page of results. Replies if the page is complete, and otherwise reads more keys.
     fn extend_page(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         match op.take(found, stop) {
@@ -209,7 +210,7 @@ impl Node {
         }
     }
 
-    /// Reads the rest of the span from the current owners. The read gets a new tag, so earlier answers are ignored.
+    /// Reads the rest of a key range from the current owners. The read gets a new tag, so earlier answers are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _)) = (op.requirements(), op.begun());
@@ -225,7 +226,7 @@ impl Node {
     }
 }
 
-/// The plugin's input for one key of a page. `None` if the versions can be returned as they are.
+/// The plugin's input for one key of a range or a scan. `None` if the key's versions can be returned as they are.
 fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<PluginInput> {
     if versions.iter().all(Version::is_tombstone) {
         return None;
@@ -238,7 +239,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
     (merges && versions.len() > 1).then(|| PluginInput::Merge(Box::new(replica::siblings(key, versions))))
 }
 
-/// Turns a data type's answer into the one version that a reader gets. It has the timestamp of the latest state.
+/// Wraps the result of a CRDT query in one version for the client, with the timestamp of the latest state.
 fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
     let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
     let digest = value_digest(Some(&answer));

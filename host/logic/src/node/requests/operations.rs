@@ -12,7 +12,7 @@ use crate::protocol::message::{Message, Tag};
 use alloc::vec::Vec;
 
 impl Node {
-    /// Sends a peer all requests that it has not answered, after a reconnect. A duplicate write is harmless, because
+    /// After a reconnect, resends all requests that the peer has not answered. A duplicate write is harmless, because
     /// owners recognize its dot.
     pub(crate) fn resend(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
@@ -39,8 +39,8 @@ impl Node {
         }
     }
 
-    /// Handles a broken link, which loses the answers in flight. Reads and sloppy writes turn to other nodes. The
-    /// outcome of a forwarded write is unknown.
+    /// Handles a lost connection to a peer, which loses the answers in flight. Reads and sloppy writes turn to other
+    /// nodes. The outcome of a forwarded write is unknown.
     pub(crate) fn link_lost(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
         for tag in tags {
@@ -60,7 +60,7 @@ impl Node {
         }
     }
 
-    /// Handles the deadline of an operation, or the end of its lingering.
+    /// Handles the deadline of an operation. If the reply was already sent, this ends the wait for slow owners.
     pub(crate) fn timed_out(&mut self, step: &mut Step<'_>, at: MonoUs, tag: Tag) {
         if self.ops.get(&tag).is_some_and(|op| op.waiter == Waiter::Replied) {
             if !self.waits_for_dot(step, tag) {
@@ -76,7 +76,8 @@ impl Node {
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(Kind::Forward { request, .. }) => self.unknown_outcome(request),
             Some(Kind::Plugin(op)) if op.awaits_plugin() => return self.plugin_timed_out(step, tag),
-            // The items of a batch, or the read for a plugin, have the same deadline and will end the operation.
+            // A batch or a plugin request needs no timeout here. Its sub-operations have the same deadline, and will
+            // end it.
             Some(Kind::Batch(_) | Kind::Plugin(_)) | None => {
                 self.deadlines.remove(&(at, tag));
                 return;
@@ -113,8 +114,8 @@ impl Node {
         self.ops.insert(tag, op);
     }
 
-    /// Sets the memory use of an operation. Returns false if all operations together exceed the limit. A single
-    /// operation may exceed it alone.
+    /// Sets the memory use of an operation. Returns false if all operations together exceed the node's memory limit. An
+    /// operation that runs alone may exceed the limit.
     pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize) -> bool {
         let Some(op) = self.ops.get_mut(&tag) else { return true };
         self.ops_bytes = self.ops_bytes - op.bytes + bytes;
@@ -135,13 +136,14 @@ impl Node {
         Some(op)
     }
 
-    /// Fails an operation with `Busy`.
+    /// Fails an operation with the error that this node is overloaded.
     pub(crate) fn reject_busy(&mut self, step: &mut Step<'_>, tag: Tag) {
         let operations = self.operations() as u64;
         self.finish(step, tag, Err(OpError::Busy { operations }));
     }
 
-    /// Replies to the waiter of an operation, and records the outcome for retries. The operation then ends or lingers.
+    /// Sends an operation's reply, and records the outcome for retries. The operation then ends, or waits for slow
+    /// owners.
     pub(crate) fn finish(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(op) = self.ops.get(&tag) else { return };
         let reply = match &op.kind {

@@ -38,7 +38,7 @@ pub(crate) struct PluginOp {
     key: Key,
     call: PluginCall,
     begun: MonoUs,
-    /// Set while the plugin runs, after the quorum read.
+    /// The plugin call that is running. `None` during the quorum read that precedes the call.
     pending: Option<PendingCall>,
 }
 
@@ -47,13 +47,14 @@ pub(crate) struct PluginOp {
 pub(crate) enum PluginCall {
     /// The resolver merges the siblings for a get.
     Merge,
-    /// The data type answers this query.
+    /// The data type plugin answers this query of a client.
     View(Bytes),
-    /// The data type applies this operation. For a retry, the replicas have already reported on earlier attempts.
+    /// The data type plugin applies this operation. For a retry, the replicas have already reported on earlier
+    /// attempts.
     Apply(Bytes, Option<DedupResult>),
 }
 
-/// The plugin call that a [`PluginOp`] waits for.
+/// The running plugin call that a client's read waits for.
 #[derive(Debug)]
 enum PendingCall {
     View,
@@ -109,13 +110,13 @@ impl Node {
         self.start_plugin_op(step, client, request, key, PluginCall::Apply(operation, dedup))
     }
 
-    /// Passes the result of the quorum read on to the plugin.
+    /// Passes the versions that a quorum read returned on to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
-        // The plugin may have been quarantined during the read.
+        // The plugin may have been stopped for repeated failures (quarantined) during the read.
         let (versions, context) = match self.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
             Ok(Answer::Found { versions, context, .. }) => (versions, context),
-            // A read has no other kind of answer.
+            // Unreachable: a successful quorum read always answers `Found`.
             Ok(_) => return self.reject_busy(step, tag),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
@@ -148,13 +149,13 @@ impl Node {
         }
     }
 
-    /// The current conflict policy of the keyspace of a [`PluginOp`].
+    /// The current conflict policy of the keyspace that a running plugin request reads or writes.
     fn plugin_policy(&self, tag: Tag) -> Option<Policy> {
         let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return None };
         self.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
     }
 
-    /// Calls the data type to answer a query about the states that were read.
+    /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
     fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, text: Bytes) {
         let states: Vec<Bytes> = versions.into_iter().filter_map(|version| version.value).collect();
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
@@ -184,7 +185,6 @@ impl Node {
         self.call_plugin(step, tag, (resolver, input), PendingCall::Merge { versions, context });
     }
 
-    /// Starts the job that calls the plugin.
     fn call_plugin(
         &mut self,
         step: &mut Step<'_>,
@@ -241,10 +241,10 @@ impl Node {
         self.finish(step, tag, reply);
     }
 
-    /// The "outcome unknown" error for an operation of which this node has seen an earlier attempt. `None` otherwise.
+    /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
-        // A request that is marked as a retry is deduplicated by any node, so its client may safely try another one.
+        // Any node deduplicates a request that is marked as a retry, so the client may safely try another node.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
@@ -257,8 +257,8 @@ impl Node {
     }
 }
 
-/// Returns `unknown`, if set, instead of an error that implies that nothing was written. After such an error the client
-/// would try another node, which would apply the operation a second time.
+/// Replaces an error that implies "nothing was written" with `unknown`, if an earlier attempt may have written.
+/// Otherwise the client would try another node, which would apply the operation a second time.
 pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpError {
     let denies = matches!(
         error,
@@ -274,7 +274,7 @@ pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpErro
     unknown.filter(|_| denies).unwrap_or(error)
 }
 
-/// Fails if the keyspace's data type is quarantined.
+/// Fails if the keyspace's data type plugin is quarantined: stopped on all nodes after repeated failures.
 pub(crate) fn check_quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
     let usable = !keyspace.typed() || !keyspace.quarantined;
     let error = || OpError::Type { error: TypeError::Quarantined(keyspace.resolver.clone()) };
@@ -287,7 +287,7 @@ fn found_answer(versions: Vec<Version>, context: Option<Context>) -> Answer {
     Answer::Found { versions, context, latest: Hlc::ZERO }
 }
 
-/// Applies a resolver's output to the siblings. A merged value gets their latest timestamp and their earliest expiry.
+/// Applies a resolver's output to the siblings. A merged value gets the siblings' latest timestamp and earliest expiry.
 /// An invalid output leaves the siblings unchanged.
 pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
     match merged {
@@ -307,8 +307,8 @@ pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
 
 /// Where an earlier attempt of an operation ran.
 pub(crate) enum EarlierAttempt {
-    /// On the owner that this node forwarded it to.
+    /// This node forwarded the earlier attempt to an owner.
     Forwarded,
-    /// On this node, when it still was an owner.
+    /// This node coordinated the earlier attempt, and has lost the partition since.
     Here,
 }

@@ -26,8 +26,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns a session's timestamp, or zero if the GC watermark covers it. Below the watermark all owners agree, and
-    /// may have purged the tombstone with that timestamp.
+    /// Returns the minimum timestamp that a session's read must see, or zero if tombstone GC has passed that timestamp.
+    /// All owners then agree, and may have purged the tombstone that the session saw.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -36,7 +36,7 @@ impl Node {
         }
     }
 
-    /// Asks more owners, because the answers to a read are slow or too old for its session.
+    /// Asks more owners, because the answers to a read are slow, or older than a version that the client has seen.
     pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
         let again_at = step.now.mono_us + RETRY_INTERVAL_US;
@@ -76,7 +76,8 @@ impl Node {
     }
 
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
-        // If this node was declared dead, a move may have counted it as complete without its data. It must not answer.
+        // If this node was declared dead, a partition move may have finished without it. Its data may be stale, so it
+        // must not answer.
         let dead = !self.state.has_living(self.me);
         if owner == self.me && (dead || self.store_refuses(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
             self.on_found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
@@ -92,7 +93,8 @@ impl Node {
     /// Handles an owner's answer to a read.
     pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
-            // An owner of an earlier release has no receipts, and answers a deduplication request like a read.
+            // An owner of an earlier release can't deduplicate, and answers a deduplication request like a read. That
+            // counts as "not applied".
             self.dedup_answered(step, tag, owner, &WriteOutcome::DedupAnswer(None));
             return;
         };
@@ -118,7 +120,7 @@ impl Node {
         }
     }
 
-    /// Carries out the next action of a read.
+    /// Advances a quorum read: asks more owners, replies, or restarts the read if the owners have changed.
     pub(crate) fn advance_read(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
         match next {
             get::Next::Wait => {}

@@ -15,13 +15,12 @@ use crate::protocol::message::{Message, Tag};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-/// The read repairs in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Repairs {
-    /// The value size of each repair.
+    /// The size of the value in each read repair that is in flight.
     in_flight: BTreeMap<Tag, usize>,
     bytes: usize,
-    /// The deadline of each repair, earliest first. The entry of an answered repair stays until it reaches the front.
+    /// The deadlines of the read repairs, earliest first. An answered repair is removed only when it reaches the front.
     until: VecDeque<(MonoUs, Tag)>,
 }
 
@@ -75,7 +74,8 @@ impl Node {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, superseded } in repairs {
-            // Leave closed epochs to anti-entropy: the version may have been deleted since it was read.
+            // Don't repair versions that tombstone GC has passed: their delete may be purged by now. Anti-entropy
+            // handles them.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
@@ -119,14 +119,15 @@ impl Node {
         }
     }
 
-    /// Whether a repair can go to `owner` now. The limits are checked before sending, so one record may exceed them.
+    /// Whether `owner` is available, and the read repairs in flight are below their limits. One record may overshoot
+    /// them.
     fn may_repair(&self, owner: NodeId) -> bool {
         let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;
         available && in_flight.len() < self.limits.repairs_max && *bytes < self.limits.repairs_bytes_max
     }
 
-    /// Ends a repair, whatever the owner answered.
+    /// Stops tracking a read repair once the owner has answered, even with a refusal.
     pub(crate) fn repair_answered(&mut self, tag: Tag) {
         self.repairs.answered(tag);
     }

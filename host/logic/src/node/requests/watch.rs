@@ -1,8 +1,9 @@
-//! Serves the polls of watchers ([`crate::protocol::watch`]).
+//! Serves watches: long polls by which clients follow changes of keys ([`crate::protocol::watch`]).
 //!
 //! A watcher follows one owner of a partition. That owner finds changed keys in its change log and reads them from its
-//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner replays. It reads the span
-//! from a quorum, stores the versions that it lacks, and returns those newer than the watcher's GC watermark.
+//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner *replays*: it reads all
+//! watched keys from a quorum, and stores the versions that it lacks. It returns the versions newer than the GC
+//! watermark in the watcher's cursor.
 
 mod log;
 
@@ -49,18 +50,19 @@ impl Watches {
     }
 }
 
-/// A poll that waits for a change, or for its page.
+/// A watcher's request that waits for a change, or for the changed keys to be read.
 #[derive(Debug)]
 pub(crate) struct WatchOp {
     poll: Poll,
     reset: bool,
-    /// The number of unfinished writes by which this node catches up with the other owners. The answer waits for them.
+    /// The number of unfinished local writes of versions that this node found on other owners. The reply waits for
+    /// them.
     writes: usize,
     answer: Option<Polled>,
 }
 
 impl Node {
-    /// Routes a poll to the owner that the watcher follows, as long as that owner is reachable.
+    /// Routes a watch request to the owner that the watcher last polled, as long as that owner is reachable.
     pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
         let owners = self.state.owners_of(poll.span.partition, poll.span.keyspace).read;
         let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_reachable(node);
@@ -72,7 +74,7 @@ impl Node {
         }
     }
 
-    /// Serves a poll: waits for a change of its span, or reads the next page of changes.
+    /// Serves a watch request: waits until a watched key changes, or reads the next page of changes.
     pub(crate) fn start_watch(
         &mut self,
         step: &mut Step<'_>,
@@ -91,7 +93,8 @@ impl Node {
                 if self.watches.log.waiting() >= self.limits.watched_partitions_max {
                     return Err(OpError::Busy { operations: self.operations() as u64 });
                 }
-                // The answer must reach a forwarding node before its deadline.
+                // Wait only half of the remaining time, so that the reply reaches a forwarding node before that node
+                // times out.
                 let (tag, deadline) = (self.next_tag(), step.now.mono_us.midpoint(deadline));
                 self.watches.log.wait(tag, poll.span.clone());
                 self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
@@ -109,7 +112,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether this node owns the span and can expect its writes: its store works, and it reaches R owners.
+    /// Whether this node can serve a watch: it owns the keys, its store works, and it reaches R owners.
     fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
         let assigned = self.state.owners_of(span.partition, span.keyspace);
         let reached = assigned.read.iter().filter(|owner| self.is_reachable(**owner)).count();
@@ -118,7 +121,7 @@ impl Node {
         is_admitted && store_works && assigned.read.contains(&self.me) && reached >= usize::from(assigned.r)
     }
 
-    /// The position of a cursor, if it points into the change log of this process.
+    /// A watcher's position in this node's change log. `None` if its cursor is from another node or an earlier process.
     fn position(&self, cursor: &Cursor) -> Option<u64> {
         let is_ours = |source: &Source| source.node == self.me && source.incarnation == self.incarnation;
         cursor.source.filter(is_ours).map(|source| source.position)
@@ -140,13 +143,14 @@ impl Node {
         !is_current && cursor.since != Since::Now
     }
 
-    /// Whether tombstone GC may have removed deletes that a replay would have to find.
+    /// Whether tombstone GC may have purged deletes that the watcher has not received yet.
     fn is_purged(&self, span: &Span, since: Since) -> bool {
         let purged = self.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
         matches!(since, Since::Watermark(epoch) if epoch < purged)
     }
 
-    /// Continues the pass of a poll, or begins a new pass. Returns the page to read.
+    /// Chooses the next page of changes to read for a watcher: keys from the change log, or a rescan of all watched
+    /// keys.
     fn next_page(&self, op: &mut WatchOp) -> (Listing, Watched) {
         let watched = self.logged_keys(&mut op.poll).map_or_else(|| self.replay(op), Watched::Keys);
         let Poll { span, show, cursor, .. } = &op.poll;
@@ -156,7 +160,8 @@ impl Node {
         (Listing { span, show: *show, limit: self.limits.page_records_max, scans }, watched)
     }
 
-    /// The sorted keys of a pass over the change log. `None` if the poll needs a replay, or is in the middle of one.
+    /// The sorted keys from the change log that a watcher gets next. `None` if the watcher needs a full rescan
+    /// (replay).
     fn logged_keys(&self, Poll { span, cursor, .. }: &mut Poll) -> Option<Vec<Bytes>> {
         let (log, position) = (&self.watches.log, self.position(cursor)?);
         let keys_max = self.limits.page_records_max as usize;
@@ -171,13 +176,15 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Continues or begins a replay. A replay survives an overflow of the log, so a slow watcher still makes progress.
+    /// Begins or continues a replay, the rescan of all watched keys. It survives an overflow of the change log, so a
+    /// slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
         let is_replaying = self.position(cursor).is_some() && cursor.pass.as_ref().is_some_and(|p| p.upto.is_none());
         if is_purged || !is_replaying {
-            // The position is taken before the first page, so that the log has all writes that the pages miss.
+            // Take the change log's position before the rescan starts, so that the log has all writes that the rescan
+            // misses.
             let head = self.cursor_at_head(span);
             let pass = Some(Pass { from: Vec::new(), upto: None, then: head.since });
             *cursor = Cursor { since: if is_purged { Since::Ever } else { cursor.since }, pass, ..head };
@@ -189,8 +196,8 @@ impl Node {
         }
     }
 
-    /// Stores the versions that a replay found on other owners. Otherwise a late write could show the watcher an older
-    /// version.
+    /// Stores the versions that a rescan for a watcher found only on other owners. Otherwise a late write could show
+    /// the watcher an older version.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -205,7 +212,7 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // Only anti-entropy may transfer versions of a closed epoch. The watcher retries until they are here.
+            // Only anti-entropy may copy versions that tombstone GC has passed. The watcher retries until they arrive.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -213,7 +220,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // The causal context removes superseded versions, so it comes with the last of their successors.
+            // The causal context deletes superseded versions, so write it only with the last of the versions that
+            // replace them.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }
@@ -222,14 +230,14 @@ impl Node {
         }
     }
 
-    /// Handles the end of a write that [`Self::catch_up`] started.
+    /// Handles the end of a local write of a version that a rescan for a watcher found on other owners.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;
         if outcome.is_stored() { self.answer_poll(step, tag) } else { self.reject_busy(step, tag) }
     }
 
-    /// Advances the cursor of a poll after its page was read, and answers the poll.
+    /// Advances a watcher's cursor after a page of changes was read, and sends the page to the watcher.
     pub(crate) fn watch_listed(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         let Ok(Answer::Listed { found, rest, read_bytes, .. }) = reply else { return self.finish(step, tag, reply) };
@@ -261,7 +269,7 @@ impl Node {
         }
     }
 
-    /// Appends a key that a disk job has changed to the change log, and answers the polls that waited for it.
+    /// Appends a changed key to the change log, and answers the watch requests that waited for that key.
     pub(crate) fn log_change(&mut self, step: &mut Step<'_>, key: &Key) {
         if self.watches.log.is_idle() {
             return;
@@ -283,7 +291,7 @@ impl Node {
         }
     }
 
-    /// Ends a poll at its deadline: no change arrived, or reading its page took too long.
+    /// Ends a watch request at its deadline: no change arrived, or reading the changes took too long.
     pub(crate) fn watch_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         if !op.poll.waits {
@@ -294,7 +302,7 @@ impl Node {
         self.finish(step, tag, Ok(Polled::empty(cursor, false).into()));
     }
 
-    /// Fails the polls of partitions that this node has lost, and of dropped keyspaces.
+    /// Fails the watch requests for partitions that this node has lost, and for dropped keyspaces.
     pub(crate) fn watch_cluster(&mut self, step: &mut Step<'_>) {
         let (state, me) = (&self.state, self.me);
         let is_lost = |(keyspace, partition)| {
@@ -310,7 +318,7 @@ impl Node {
         }
     }
 
-    /// Stops recording partitions that are no longer watched. No poll outlasts the longest deadline.
+    /// Stops logging the changes of partitions that no watcher has polled within the maximum request deadline.
     pub(crate) fn watch_tick(&mut self, now_us: MonoUs) {
         if now_us >= self.watches.sweep_at {
             self.watches.sweep_at = now_us + SWEEP_US;

@@ -39,15 +39,15 @@ pub(crate) struct ApplyInput {
 }
 
 impl ApplyInput {
-    /// Returns the operation for the local store, the context that its version supersedes, and the claim of a retry.
+    /// Returns the CRDT operation for the local store, the context that it supersedes, and a retry's fencing timestamp.
     fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
         let Self { versions: mut seen, mut context, dedup } = self;
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
         let mut action = ApplyAction::Operate(operation);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
             action = ApplyAction::Rewrite(dot);
-            // Merge the record of the replica with the receipt into the read. Each side drops what the other has
-            // superseded.
+            // Merge the quorum read with the record of the replica that applied the earlier attempt. Each side drops
+            // the versions that the other side has superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -105,7 +105,7 @@ impl Node {
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
-        // The request id is recorded after all checks, because only a running operation completes its entry.
+        // Record the request id only after all checks. A rejected request would leave the id marked as in progress.
         if let Some(id) = request.request_id {
             match if claim.is_some() {
                 self.request_ids.resume(id, write_hash)
@@ -131,7 +131,7 @@ impl Node {
         Ok(())
     }
 
-    /// The error of an operation on a data type whose partition left this node during the quorum read.
+    /// The error for a CRDT operation if this node lost the key's partition during the operation's quorum read.
     fn lost_partition(&self, request: &Request) -> OpError {
         if request.request_id.is_some_and(|id| self.request_ids.contains(id)) {
             return self.unknown_outcome(request);
@@ -139,7 +139,7 @@ impl Node {
         OpError::NoDot { refused: Refused::NotOwner.to_string() }
     }
 
-    /// Makes a retry write the version of its earlier attempt, whose outcome is unknown, and not a second one.
+    /// Makes a retry reuse the version of its earlier attempt, whose outcome is unknown, so that the write counts once.
     fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered } = earlier;
         if op.policy.typed() {
@@ -151,13 +151,14 @@ impl Node {
         } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
         } else {
-            // Owners no longer accept the earlier epoch. The same write gets a timestamp above the earlier one.
+            // Owners no longer accept the epoch of the earlier attempt. Repeat the write with a later timestamp.
             let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
             op.resume(Version { dot, written, ..op.version.clone() }, false);
         }
     }
 
-    /// Sends a write that has a new tag to its owners. A sloppy write also starts its timer for fallback nodes.
+    /// Sends a new or restarted write to its owners. A sloppy write also starts its timer for turning to fallback
+    /// nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         op.ring_digest = self.ring_digests.of(op.version.epoch);
@@ -185,9 +186,10 @@ impl Node {
         Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value }
     }
 
-    /// Sends a write to all owners that have not answered, or to the owner `only`.
+    /// Sends a write to all owners that have not answered, or only to the given owner.
     ///
-    /// A version that lacks its dot goes only to the local store, which allocates the dot. It is never resent.
+    /// A version that lacks its dot goes only to the local store, which allocates the dot. That local write is never
+    /// repeated.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
@@ -208,8 +210,8 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // After the reply the write is sent like a repair, so an owner with a later timestamp merges it. It is already
-        // ordered after all writes that were acknowledged before it.
+        // Once the client has its reply, the write is sent like a repair, which an owner merges even if it has a newer
+        // version. The write is already ordered after all writes that were acknowledged before it.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -250,7 +252,7 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // No timestamp is greater than `Hlc::LAST`. Only corruption produces it, so treat it as this owner's refusal.
+        // A stored timestamp at the maximum can only be corrupt, and no retry could exceed it. Count it as a refusal.
         let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -283,7 +285,7 @@ impl Node {
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
-        // Only an owner can allocate the dot.
+        // A write that still lacks its dot can proceed only if this node is an owner, as only owners allocate dots.
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
@@ -299,7 +301,8 @@ impl Node {
         let Some(mut taken) = self.remove_op(tag) else { return };
         let Kind::Write { op, .. } = &mut taken.kind else { return };
         let Version { value, expires_ms, .. } = op.version.clone();
-        // Pass the old timestamp too: it may be so far ahead that this node's clock did not follow it.
+        // Exceed the previous attempt's timestamp too, which may be too far ahead for this node's clock to have
+        // followed.
         let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
             version.dot = op.version.dot;

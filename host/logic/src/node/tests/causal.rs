@@ -30,7 +30,7 @@ fn seen() -> Context {
     [7, 8].map(|counter| Dot { node: N2, incarnation: Incarnation(2), counter }).into_iter().collect()
 }
 
-/// One of three owners.
+/// Node 1 of a cluster in which all three nodes own every key.
 fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
@@ -45,7 +45,7 @@ fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Ef
     solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))))
 }
 
-/// The writes to peers among the effects: receiver, dot counter and superseded dots.
+/// Extracts the writes that the node sent to peers: receiver, dot counter and superseded dots.
 fn writes(effects: &[Effect]) -> Vec<(NodeId, u64, Context)> {
     let write = |(to, message)| match message {
         Message::Write { version, superseded, .. } => Some((to, version.dot.counter, superseded)),
@@ -87,7 +87,8 @@ fn a_write_fails_without_a_trace_if_the_local_store_allocates_no_dot() {
         match (refused, reply(&out)) {
             (Refused::DiskFull, Some(Err(OpError::NoDot { refused }))) => assert!(refused.contains("disk is full")),
             (Refused::TooManySiblings, Some(Err(OpError::TooManySiblings { max: 64, acks: 0, .. }))) => {}
-            // The store may have written it despite the error, so no other owner may try.
+            // The store may have written the version despite the error, so the client must not be sent to another
+            // owner.
             (Refused::Store, Some(Err(OpError::QuorumLost { acks: 0, .. }))) => {}
             other => panic!("{other:?}"),
         }

@@ -31,7 +31,7 @@ fn ahead(solo: &mut Solo, peer: NodeId, by_ms: u64) {
     solo.feed(Input::Clock { from: peer, clock: Clocks { hybrid: Hlc::from_ms(wall_ms + by_ms), wall_ms } });
 }
 
-/// Sends a fresh write from node 2 with a timestamp `ahead_ms` in the future. Returns the refusal, if any.
+/// Sends a client's write from node 2 with a timestamp `ahead_ms` in the future. Returns the refusal, if any.
 fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome> {
     let version = version(2, 1, Hlc::from_ms(solo.now.wall_ms + ahead_ms), Some("v"));
     let mut message = write_of(&key("k"), version, true);
@@ -81,7 +81,7 @@ fn one_wrong_clock_does_not_move_other_nodes_into_the_future() {
     let clock = timestamp(2 * HOUR_MS).into();
     assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), Some(WriteOutcome::Refused(Refused::TimestampFromFuture)));
     assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
-    // The peer's clock is correct again, and this node's hybrid clock has not followed it.
+    // The peer's clock is correct again, and this node's hybrid clock has not adopted the wrong time.
     ahead(&mut solo, N2, 0);
     assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
 }
@@ -104,7 +104,7 @@ fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     let mut solo = Solo::member(1, &state);
     let request = Request { request_id: Some(7), ..put("k") };
     let out = solo.submit(request.clone());
-    // Further ahead than this node's clock follows.
+    // An owner reports a timestamp so far in the future that this node's clock does not advance to it.
     let latest = timestamp(2 * AHEAD_MAX_MS);
     let first = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest });
     solo.written(N2, tag(&first), WriteOutcome::StaleEpoch { current: Epoch(4) });

@@ -104,7 +104,7 @@ fn a_request_is_forwarded_at_most_once() {
     let out = solo.receive(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
     assert_eq!(reply(&out), Some(answer.clone()));
 
-    // A non-owner that receives a forwarded request coordinates it itself, as the sender may have a different ring.
+    // A non-owner coordinates a forwarded request instead of forwarding it again, as the sender's ring may differ.
     let mut lost = Solo::member(sender.0, &state);
     let out = lost.receive(owner.node.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
@@ -258,7 +258,7 @@ fn a_jump_of_the_local_clock_is_detected_before_the_next_frame() {
     assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
     solo.now.wall_ms += 10_000;
     assert_eq!(solo.refusal(put("v")), Err(OpError::ClockOff { offset_ms: 10_000 }));
-    // A partitioned node still uses the last clocks that it received.
+    // A node that is cut off from its peers still checks its clock against their last known clocks.
     for peer in [N2, N3] {
         solo.link(peer, false);
     }
@@ -279,7 +279,7 @@ fn a_node_that_knows_no_peers_clock_coordinates_no_writes() {
     assert_eq!(sends(&solo.submit(get())).len(), 1);
     solo.feed(Input::Clock { from: N3, clock: timestamp(0).into() });
     assert_eq!(sends(&solo.submit(put("v"))).len(), 2);
-    // A node without peers has no clock to wait for.
+    // A node without peers accepts writes without first comparing its clock with a peer's.
     let mut alone = state.clone();
     alone.members.retain(|node, _| node.0 == 1);
     let mut solo = Solo::new(1, Limits::default());

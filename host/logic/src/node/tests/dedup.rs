@@ -36,7 +36,7 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// The receivers, the tag and the claim of the deduplication requests among the effects.
+/// Extracts the deduplication requests that the node sent: their receivers, their tag and their fencing timestamp.
 fn asked(effects: &[Effect]) -> (Vec<NodeId>, Tag, Hlc) {
     let dedup = |(to, message)| match message {
         Message::Dedup { tag, id: asked, claim, .. } if asked == id() => Some((to, tag, claim)),
@@ -91,7 +91,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
-    // The owners in the following quorum read may not have the operation.
+    // The quorum read that follows may reach only owners that have not applied the operation.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -153,7 +153,7 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
-    // Another owner refuses this node's claim too, so this node retries with a later claim.
+    // Node 2 has also seen a later retry, so this node asks again with a higher fencing timestamp.
     let out = solo.written(N2, tag, refusal);
     assert!(asked(&out).2 > later);
 }
@@ -181,8 +181,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Retries an operation whose request id was created `made_ms` after the start. No member has a receipt. Returns the
-/// error, or `None` if the retry proceeds.
+/// Retries an operation that no member has applied, with a request id created `made_ms` after the start of the test.
+/// Returns the error, or `None` if the retry proceeds.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });

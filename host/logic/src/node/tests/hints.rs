@@ -24,7 +24,7 @@ fn put(value: &str) -> Request {
     Request::new(Operation::Put { key: key("k"), value: Bytes::copy_from_slice(value.as_bytes()) })
 }
 
-/// Node 1 of three, and its disk.
+/// Node 1 of a cluster of three nodes, with an in-memory disk for its hints.
 struct Fixture {
     solo: Solo,
     disk: Disk,
@@ -35,7 +35,7 @@ impl Fixture {
         Self { solo: Solo::bounded(1, &formed(3, (3, 2, 2)), limits), disk: Disk::default() }
     }
 
-    /// Runs the hint jobs among the effects on the disk, and returns all other effects.
+    /// Runs the disk jobs on hints that the node has emitted, and returns the node's other effects.
     fn work(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut others = Vec::new();
         for effect in effects {
@@ -91,7 +91,7 @@ impl Fixture {
     }
 }
 
-/// The hints that the effects send to node 3.
+/// Extracts the hints that the node sent to node 3.
 fn hinted(effects: &[Effect]) -> Vec<(Tag, Version)> {
     let hint = |(to, message)| match message {
         Message::Write { tag, version, fresh, durability, .. } => {
@@ -261,7 +261,7 @@ fn a_refused_hint_does_not_block_the_others() {
 fn an_unanswered_window_is_sent_again() {
     let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
     let lost = fixture.link(true);
-    // The timeout is longer than the retry pause, because large values take time.
+    // The timeout for delivered hints is longer than the pause between retries, because large values take time.
     assert_eq!(fixture.after(Limits::default().hint_retry_ms), []);
     assert_eq!(fixture.after(Limits::default().sync_answer_ms), [], "a pause follows");
     assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"1"]);
@@ -295,7 +295,7 @@ fn hints_of_a_removed_member_are_removed_and_no_more_are_kept() {
     let out = fixture.solo.set_state(&state);
     fixture.work(out);
     assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.dropped(HintDropped::Removed)), (0, 0, 2));
-    // A write that still counts node 3 as an owner.
+    // The ring still lists the removed node 3 as an owner, but a new write must leave no hint for it.
     fixture.put("3");
     assert_eq!((fixture.pending(), fixture.disk.hints().len()), (0, 0));
 }

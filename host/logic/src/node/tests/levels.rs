@@ -9,7 +9,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, formed, key};
 
-/// Returns node 1 of a cluster at level 0, the only owner of some key (node 2), and a get of that key.
+/// Returns node 1 of a cluster at feature level 0, node 2, and a get of a key that only node 2 owns.
 fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
     let owners = |key: &crate::model::id::Key| state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all();

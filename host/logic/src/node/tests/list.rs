@@ -72,8 +72,8 @@ fn names(found: &[Listed]) -> Vec<String> {
     found.iter().map(|found| String::from_utf8_lossy(&found.key.sort_key).into_owned()).collect()
 }
 
-/// Writes 60 notes, each to two of the three owners, and deletes every third on two owners. Returns the remaining
-/// notes.
+/// Writes 60 keys, each to two of the three owners, and deletes every third key on two owners. Returns the remaining
+/// keys.
 fn notes(cluster: &TestCluster) -> Vec<String> {
     let pairs = [[1, 2], [2, 3], [3, 1]];
     let mut left = Vec::new();

@@ -29,7 +29,7 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// A write through node 1. `eggs` and `deleted` are concurrent writes through nodes 2 and 3.
+/// A version written through node 1. It is concurrent with those of `eggs` and `deleted`, from nodes 2 and 3.
 fn milk() -> Version {
     version(1, 3, Hlc(7), Some("milk"))
 }
@@ -166,7 +166,7 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("without a lifetime")), "{refused:?}");
 }
 
-/// Siblings would show a deleted value to a client that expects no siblings.
+/// Falling back to the unmerged siblings would show a deleted value to a client that expects no siblings.
 #[test]
 fn a_read_fails_if_a_write_time_resolver_times_out() {
     let mut solo = solo();
@@ -183,7 +183,7 @@ fn with_a_full_disk_queue_a_read_skips_the_resolver_and_returns_siblings() {
     let (ours, theirs) = (record([milk()]), record([eggs()]));
     let first = read(&mut solo, get(), &ours, &theirs);
     let job = plugin_job(&first);
-    // The local read of the second get finds the queue full, so the two other owners answer.
+    // The local disk queue is full, so the second get is answered by the two other owners.
     let out = solo.submit(get());
     let mut last = Vec::new();
     for (to, message) in sends(&out) {

@@ -22,7 +22,7 @@ fn fresh(written_ms: u64) -> Version {
     version(2, 1, timestamp(written_ms), Some("v"))
 }
 
-/// The only answer among the effects.
+/// Extracts the node's answer to a peer, which must be the only answer that it sent.
 fn outcome(effects: &[Effect]) -> WriteOutcome {
     match &sends(effects)[..] {
         [(N2, Message::Written { tag: Tag(77), outcome })] => outcome.clone(),
@@ -34,7 +34,7 @@ fn refused(refused: Refused) -> WriteOutcome {
     WriteOutcome::Refused(refused)
 }
 
-/// The scrubber's job among the effects.
+/// Extracts the disk job that the node started for scrub.
 fn scrub_job(effects: &[Effect]) -> Option<ScrubJob> {
     let job = |effect: &Effect| if let Effect::Disk(Job::Scrub(job)) = effect { Some(job.clone()) } else { None };
     effects.iter().find_map(job)
@@ -110,14 +110,14 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_eq!(ask(&mut solo, Epoch(1), ours), None, "the read goes to the disk");
     assert_eq!(ask(&mut solo, Epoch(1), RingDigest(!ours.0)), found(other.clone()));
     assert_eq!(solo.node.take_forked(), [N2].into());
-    // The next epoch has a different ring. A peer in the previous epoch is compared with the previous ring.
+    // The ring changes in epoch 2. A peer that is still in epoch 1 is checked against the ring of epoch 1.
     let next = State { epoch: Epoch(2), keyspaces: Default::default(), ..state.clone() };
     solo.set_state(&next);
     assert_ne!(next.ring_digest(), ours);
     assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
     assert_eq!(solo.node.stats().forks, 2);
-    // A node that was never in the peer's epoch cannot detect a fork.
+    // A node that was never in the peer's epoch cannot tell whether the peer's ring has diverged.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.stats().forks, 0);
@@ -149,7 +149,7 @@ fn queued_large_values_are_bounded_in_bytes() {
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
     solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
-    // Writes that wait for their epoch have the same limit.
+    // The memory limit for values also applies to writes that are queued until this node reaches their epoch.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);

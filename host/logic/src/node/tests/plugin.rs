@@ -39,7 +39,7 @@ fn theirs() -> Record {
     Record::of(version(2, 7, Hlc(9), Some("2/2/7 x")))
 }
 
-/// Answers the initial quorum read. The local store has no record, and another owner has one.
+/// Answers the quorum read that precedes a plugin call. The local store has no record, and another owner has one.
 fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
@@ -214,7 +214,7 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let quarantined = Err(OpError::Type { error: TypeError::Quarantined("tally".into()) });
-    // The plugin is quarantined during the quorum read.
+    // The plugin is stopped for repeated failures (quarantined) during the quorum read.
     let in_flight = [solo.submit(apply("a")), solo.submit(view())];
     state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = true;
     solo.set_state(&state);

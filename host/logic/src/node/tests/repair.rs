@@ -41,7 +41,7 @@ fn digest(version: Version) -> ReadOutcome {
     ReadOutcome::Digest(Record::of(version).digest())
 }
 
-/// The read repairs among the effects: receiver, tag and version.
+/// Extracts the read repairs that the node sent: receiver, tag and version.
 fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     let repair = |(to, message)| match message {
         Message::Write { tag, version, fresh: false, durability: Durability::Os, .. } => Some((to, tag, version)),
@@ -50,7 +50,7 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     sends(effects).into_iter().filter_map(repair).collect()
 }
 
-/// Runs a read that finds `mine` on node 1 and `theirs` on a peer. Returns the peer and the effects of its last answer.
+/// Runs a read that finds `mine` on node 1 and `theirs` on a peer. Returns that peer, and node 1's final effects.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };

@@ -17,7 +17,7 @@ fn put(key: Key, value: &'static str) -> Request {
     Request { request_id: Some(5), deadline_ms: Some(100), ..request }
 }
 
-/// If the retry reused the first attempt's dot, its own context would supersede it, and both writes would be lost.
+/// If the retry reused the first attempt's dot, the retry's causal context would supersede both writes.
 #[test]
 fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
@@ -65,7 +65,7 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     );
 }
 
-/// A read that is resent on a new link carries the current epoch, but still counts its old quorum.
+/// A read that is resent after a reconnect carries the current epoch, but still counts answers from its old epoch.
 #[test]
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));

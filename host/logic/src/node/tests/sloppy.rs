@@ -34,7 +34,7 @@ fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
     (state, owners.try_into().unwrap(), others.try_into().unwrap())
 }
 
-/// The requests to store a hint among the effects: fallback node, owner and tag.
+/// Extracts the requests to store a hint that the node sent: fallback node, owner and tag.
 fn hint_requests(effects: &[Effect]) -> Vec<(NodeId, NodeId, Tag)> {
     let keep = |(to, message)| match message {
         Message::StoreHint { tag, owner, .. } => Some((to, owner, tag)),
@@ -75,7 +75,7 @@ fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     assert!([x, y].contains(&fallback) && [b, c].contains(&owner));
     assert_eq!(reply(&solo.store_local(&out)), None);
     assert_eq!(acks(&solo.written(fallback, tag, STORED)), (1, 1));
-    // The owner without a fallback node gets an ordinary hint, which does not count towards W.
+    // One fallback node completes the quorum. The second owner that is down gets an ordinary hint, outside of W.
     let pending: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
     assert_eq!(pending, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }
@@ -181,7 +181,7 @@ fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
         other => panic!("{other:?}"),
     };
     assert_eq!(to, a);
-    // A hint that counted towards a quorum stays until the owner has stored it, whatever the refusal.
+    // A hint that counted towards a quorum stays until the owner has stored it, however the owner refuses it.
     solo.written(a, tag, WriteOutcome::Refused(Refused::TooManySiblings));
     assert_eq!(solo.node.hints().count(), 1);
 }

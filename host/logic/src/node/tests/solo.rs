@@ -30,19 +30,19 @@ pub(super) struct Solo {
 }
 
 impl Solo {
-    /// Node `me` without cluster state. Its boot id is `me` too.
+    /// Creates a node that has no cluster state yet. Both its node id and its boot id are `me`.
     pub(super) fn new(me: u64, limits: Limits) -> Self {
         let (boot_id, gossip) = (u128::from(me), GossipSettings::default());
         let node = Node::new(NodeOptions { me: NodeId(me), boot_id, limits, gossip, seed: 1, unverified: Vec::new() });
         Self { node, now: Now { mono_us: 0, wall_ms: START_MS }, rules: FakeResolver::Work }
     }
 
-    /// A member of a formed cluster. It is linked to all other members, and their clocks agree with its own.
+    /// Creates a member of a formed cluster. It is connected to all other members, and their clocks agree with its own.
     pub(super) fn member(me: u64, state: &State) -> Self {
         Self::bounded(me, state, Limits::default())
     }
 
-    /// Like [`Self::member`], with custom limits.
+    /// Creates a connected member of a formed cluster, with custom limits.
     pub(super) fn bounded(me: u64, state: &State, limits: Limits) -> Self {
         let mut solo = Self::new(me, limits);
         solo.set_state(state);
@@ -53,11 +53,12 @@ impl Solo {
         solo
     }
 
-    /// Runs one step, and returns its effects without those of gossip and tombstone GC, which have their own tests.
+    /// Passes one input to the node, and returns the effects. Gossip and tombstone GC are left out: they have their own
+    /// tests.
     pub(super) fn feed(&mut self, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
-        // Answer the load of the GC watermarks at once, like a disk that was never purged.
+        // Answer the disk job that loads the progress of tombstone GC at once, like a disk that was never purged.
         let watermark_job = |effect: &Effect| match effect {
             Effect::Disk(Job::Gc(GcJob { job, work: GcWork::Watermarks })) => Some(*job),
             _ => None,
@@ -85,7 +86,7 @@ impl Solo {
         reply(&out).expect("an immediate reply")
     }
 
-    /// Delivers a message from a peer, after setting its ring digest to this node's.
+    /// Delivers a message from a peer to the node, with a ring digest that matches the node's own ring.
     pub(super) fn receive(&mut self, from: NodeId, mut message: Message) -> Vec<Effect> {
         if let Message::Write { ring_digest, .. }
         | Message::StoreHint { ring_digest, .. }
@@ -113,34 +114,34 @@ impl Solo {
         self.feed(Input::Link { peer, up })
     }
 
-    /// Advances time, and ticks the node.
+    /// Advances the simulated time, and runs the node's timers.
     pub(super) fn after(&mut self, ms: u64) -> Vec<Effect> {
         self.now.mono_us += ms * 1_000;
         self.now.wall_ms += ms;
         self.feed(Input::Tick)
     }
 
-    /// Completes the local write job among the effects successfully.
+    /// Reports success for the local disk write that the node has started.
     pub(super) fn store_local(&mut self, effects: &[Effect]) -> Vec<Effect> {
         let job = own_write(effects).0;
         self.feed(done(job, Outcome::Written(WriteOutcome::Stored)))
     }
 
-    /// Whether no operation waits for its reply. Operations may still linger.
+    /// Whether the node has replied to all requests. Operations may still wait for late answers of slow owners.
     pub(super) fn is_idle(&self) -> bool {
         let node = &self.node;
         let empty = node.operations() == 0 && node.deadlines.len() == node.lingering && node.awaiting_epoch.is_empty();
         empty && node.early.is_empty() && node.ops_bytes == 0
     }
 
-    /// Whether the node is idle, and also has no lingering operation or read repair.
+    /// Whether the node has replied to all requests, and waits for no slow owner and no read repair.
     pub(super) fn is_quiet(&self) -> bool {
         let node = &self.node;
         self.is_idle() && node.ops.is_empty() && node.lingering_bytes == 0 && node.repairs.len() == 0
     }
 }
 
-/// The reply to the client, if there is one.
+/// Extracts the node's reply to the client, if there is one.
 pub(super) fn reply(effects: &[Effect]) -> Option<Reply> {
     effects.iter().find_map(|effect| match effect {
         Effect::Reply { reply, .. } => Some(reply.clone()),
@@ -148,7 +149,7 @@ pub(super) fn reply(effects: &[Effect]) -> Option<Reply> {
     })
 }
 
-/// The messages to peers among the effects.
+/// Extracts the messages that the node sent to peers.
 pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
     let send = |effect: &Effect| match effect {
         Effect::Send { to, message } => Some((*to, message.clone())),
@@ -157,7 +158,7 @@ pub(super) fn sends(effects: &[Effect]) -> Vec<(NodeId, Message)> {
     effects.iter().filter_map(send).collect()
 }
 
-/// The first local write job among the effects, and its version.
+/// Extracts the first local disk write that the node started, and the version that it writes.
 pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     let job = effects.iter().find_map(|effect| match effect {
         Effect::Disk(Job::Write(job)) => Some((job.job, job.version.clone())),
@@ -166,7 +167,7 @@ pub(super) fn own_write(effects: &[Effect]) -> (JobId, Version) {
     job.expect("a write job")
 }
 
-/// The first local read job among the effects.
+/// Extracts the first local disk read that the node started.
 pub(super) fn own_read(effects: &[Effect]) -> JobId {
     let job = effects.iter().find_map(|effect| match effect {
         Effect::Disk(Job::Read(job)) => Some(job.job),
@@ -175,7 +176,7 @@ pub(super) fn own_read(effects: &[Effect]) -> JobId {
     job.expect("a read job")
 }
 
-/// The tag of the first request to a peer among the effects.
+/// Extracts the tag of the first request that the node sent to a peer.
 pub(super) fn tag(effects: &[Effect]) -> Tag {
     let tag = sends(effects).into_iter().find_map(|(_, message)| match message {
         Message::Write { tag, .. } | Message::Read { tag, .. } | Message::Forward { tag, .. } => Some(tag),

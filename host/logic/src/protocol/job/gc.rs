@@ -17,15 +17,15 @@ pub struct GcJob {
 /// The kinds of disk work in tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GcWork {
-    /// Load the watermark up to which each partition has been purged. The node requests this once, before other GC
+    /// Load the epoch up to which each partition's tombstones were purged. The node requests this once, before other GC
     /// work.
     Watermarks,
-    /// Check for stored hints of `epoch` or earlier. If there are none, fsync, so that a power cut can't bring any
-    /// back.
+    /// Check for stored hints of `epoch` or earlier. If there are none, fsync, so that a power cut can't bring back a
+    /// removed hint.
     Drain { epoch: Epoch },
     /// Make all earlier writes durable (fsync).
     Flush,
-    /// Remove tombstones.
+    /// Remove a partition's tombstones that all owners are known to have.
     Purge(Purge),
 }
 
@@ -33,33 +33,35 @@ pub enum GcWork {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
-    /// The partition's GC watermark. Only tombstones that it covers are removed.
+    /// The epoch and timestamp up to which all owners of the partition agree. Only tombstones up to there are removed.
     pub watermark: Watermark,
     /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
-    /// Scan all records instead of the tombstone index, because the partition has no stored watermark.
+    /// Scan all records instead of the tombstone index, because this node has no record of an earlier purge of the
+    /// partition.
     pub whole: bool,
-    /// Resume after this key. Empty: from the start.
+    /// The purge resumes after this key. Empty: from the start.
     pub after: Bytes,
 }
 
-/// The result of a [`GcJob`].
+/// The result of a disk job of tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GcOutcome {
-    /// The watermark up to which each partition has been purged. A partition that is not listed was never purged.
+    /// The epoch and timestamp up to which each partition's tombstones were purged. An unlisted partition was never
+    /// purged.
     Watermarks(Vec<(PartitionId, Watermark)>),
     /// No hint of the requested epoch or earlier is stored.
     Drained {
-        /// The earliest timestamp of the remaining hints.
+        /// The earliest timestamp among the hints of later epochs that are still stored.
         least: Option<Hlc>,
     },
     /// A hint of the requested epoch or earlier is still stored for this owner.
     HintPending(NodeId),
     Flushed,
     Purged {
-        /// The number of records removed.
+        /// The number of tombstone records that this step removed.
         removed: u64,
-        /// The key after which the next step resumes. `None`: the purge is complete, and its watermark is stored.
+        /// The key after which the next step resumes. `None`: the purge is complete, and that is recorded on disk.
         next: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.

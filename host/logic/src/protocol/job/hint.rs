@@ -17,11 +17,11 @@ pub struct HintId {
     pub owner: NodeId,
     /// The partition of the hint's key.
     pub partition: PartitionId,
-    /// The epoch of the version.
+    /// The epoch of the write that the hint holds.
     pub epoch: Epoch,
-    /// The timestamp of the version.
+    /// The timestamp of the write that the hint holds.
     pub written: Hlc,
-    /// The dot of the version, which distinguishes writes with equal timestamps.
+    /// The dot of the hinted write, which distinguishes writes with equal timestamps.
     pub dot: Dot,
 }
 
@@ -55,10 +55,10 @@ pub enum HintWork {
     /// Read the next hints for an owner.
     Load {
         owner: NodeId,
-        /// The last hint that was read. `None`: from the start.
+        /// Reading resumes after this hint. `None`: from the owner's first hint.
         after: Option<HintId>,
         count_max: usize,
-        /// The size limit of the result. The first hint is returned even if it is larger.
+        /// The size limit of the returned hints. The first hint is returned even if it exceeds the limit.
         bytes_max: usize,
     },
     /// Remove these hints.
@@ -67,16 +67,16 @@ pub enum HintWork {
     Forget { owner: NodeId },
 }
 
-/// The result of a [`HintJob`].
+/// The result of a disk job on the stored hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HintOutcome {
     /// The totals of the stored hints for each owner.
     Counted(BTreeMap<NodeId, HintCount>),
     /// The hint was stored, or the hints were removed.
     Done,
-    /// The next hints for an owner. If both lists are empty, no hints are left.
+    /// The next batch of stored hints for an owner. If it has neither intact nor damaged hints, no hints are left.
     Loaded {
-        /// Sorted by id.
+        /// The hints that were read, sorted by id.
         hints: Vec<Hint>,
         /// The hints in the scanned range that can't be decoded.
         damaged: Vec<HintId>,
@@ -96,7 +96,7 @@ pub struct HintCount {
     pub count: u64,
     /// The total size of the hints' keys and values.
     pub bytes: u64,
-    /// A lower bound of the hints' timestamps. It advances only after all pending hints have been delivered.
+    /// A lower bound of the pending hints' timestamps. It advances only after all pending hints have been delivered.
     pub oldest: Hlc,
     /// The number of hints that counted towards a sloppy quorum.
     pub counted: u64,

@@ -33,7 +33,7 @@ pub enum Job {
     Write(WriteJob),
     /// Reads a record or its digest.
     Read(ReadJob),
-    /// Reads a page of records.
+    /// Reads one page of records for a range or a scan.
     List(ListJob),
     /// Calls the plugin of a keyspace for a client's read.
     Plugin(PluginJob),
@@ -43,28 +43,28 @@ pub enum Job {
     Compare(CompareJob),
     /// Verifies records against their checksums and digests, or restores a damaged record.
     Scrub(ScrubJob),
-    /// Flushes, surveys or removes the records of partitions that move.
+    /// Fsyncs, lists or removes local data for a partition that moves between nodes.
     Move(MoveJob),
-    /// Checks that hints are drained, or purges tombstones.
+    /// For tombstone GC: checks that no old hints are left, or purges tombstones.
     Gc(GcJob),
 }
 
 /// The queue in which a job must wait. Only one thread changes the store, so two merges of a key never overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
-    /// The writer thread's next group commit. Hint jobs keep their order.
+    /// The job joins the writer thread's next group commit. Hint jobs keep their order.
     Commit,
-    /// The writer thread, between two commits, after all writes and hint jobs that were queued earlier.
+    /// The job runs on the writer thread between two commits, after all writes and hint jobs that were queued earlier.
     Maintenance,
-    /// A reader thread. A client waits for the result.
+    /// The job runs on a reader thread, and a client waits for the result.
     Read,
-    /// The low-priority reader thread, so that the job never delays a client's read.
+    /// The job runs on the low-priority reader thread, so that it never delays a client's read.
     Background,
-    /// The thread that runs plugins for clients' reads.
+    /// The job runs on the thread that calls plugins for clients' reads.
     Plugin,
 }
 
-/// The result of a job. Each variant belongs to the [`Job`] in the same position.
+/// The result of a disk job, with one variant for each kind of [`Job`], in the same order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Written(WriteOutcome),
@@ -128,7 +128,7 @@ impl Job {
         }
     }
 
-    /// Ends the job with its outcome.
+    /// Turns a finished disk job and its outcome into the node's input, which also lists the changed or corrupt keys.
     #[must_use]
     pub fn done(self, outcome: Outcome) -> Done {
         let job = self.id();
@@ -142,11 +142,12 @@ impl Job {
         Done { job, outcome, changed, damaged }
     }
 
-    /// The keys that readers may see changed after the job. No arm is a wildcard: new work must declare its keys.
+    /// The keys whose values the job may have changed. The match has no wildcard, so each new kind of job must list its
+    /// keys.
     fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
         match self {
             Self::Write(job) => {
-                // A write that failed in the store may still be visible.
+                // A write for which the store reported an error may still be visible to readers.
                 let is_stored = matches!(outcome, Outcome::Written(written) if written.is_stored());
                 (is_stored || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
             }
@@ -155,12 +156,13 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // The node has closed the watches of a lost partition or a dropped keyspace before it removes records.
+                // No watcher needs a notification: the node ends the watches of a lost partition or a dropped keyspace
+                // first.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },
             Self::Gc(job) => match job.work {
-                // Readers see a purged key as absent before and after the purge.
+                // Purging a tombstone changes nothing for readers: the key is absent before and after.
                 GcWork::Purge(_) => Vec::new(),
                 GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush => Vec::new(),
             },

@@ -25,9 +25,9 @@ pub enum MoveWork {
     /// Remove this node's records of a partition, in bounded steps.
     Drop {
         partition: PartitionId,
-        /// Restricts the removal to some keyspaces. `None`: all keyspaces.
+        /// Restricts the removal of a partition's records to some keyspaces. `None`: all keyspaces.
         only: Option<KeyspaceFilter>,
-        /// Resume after this engine key. Empty: from the start.
+        /// The removal resumes after this storage key. Empty: from the start.
         after: Bytes,
     },
     /// Remove this node's records of dropped keyspaces, in bounded steps.
@@ -35,41 +35,42 @@ pub enum MoveWork {
         /// The next keyspace id to be assigned. Every lower id that this node does not know belongs to a dropped
         /// keyspace.
         next: KeyspaceId,
-        /// The position at which the previous step ended. Empty for the first step.
+        /// The position at which the previous step of the removal ended. Empty for the first step.
         from: Bytes,
     },
 }
 
-/// Selects the keyspaces to remove from a partition. A node can lose a partition for keyspaces with a small N, and
-/// still own it for keyspaces with a larger N.
+/// Selects the keyspaces whose records are removed from a partition. A node can lose a partition for keyspaces with a
+/// small replication factor, and keep it for the others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceFilter {
-    /// Remove only keyspaces whose N is less than this. A keyspace whose N has grown in the meantime stays.
+    /// Remove only keyspaces whose replication factor is below this value. If the factor has grown meanwhile, the
+    /// keyspace stays.
     pub below: u8,
-    /// Remove only these keyspaces, whose owners are known to have the records. If another keyspace's N has shrunk in
-    /// the meantime, this node may have its only copy.
+    /// Remove only these keyspaces, whose owners are known to have the records. If another keyspace's replication
+    /// factor has shrunk meanwhile, this node may have the only copy of its records.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
-/// The result of a [`MoveJob`].
+/// The result of a disk job for a moving partition or a dropped keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     Flushed,
-    /// One `(partition, N)` pair for each replication factor N of which this node stores records in that partition.
+    /// The partitions in which this node stores records, each listed once per replication factor of those records.
     Surveyed(Vec<(PartitionId, u8)>),
     Space(FreeSpace),
-    /// One step of [`MoveWork::Drop`] has ended.
+    /// One step of removing a partition's records has ended.
     Dropped {
-        /// The number of records removed.
+        /// The number of the partition's records that this step removed.
         records: u64,
-        /// The key at which the next step resumes. `None`: nothing is left.
+        /// The key at which the next step of the removal resumes. `None`: no records are left.
         next: Option<Bytes>,
     },
-    /// One step of [`MoveWork::Sweep`] has ended.
+    /// One step of removing the records of dropped keyspaces has ended.
     Swept {
-        /// The number of records removed.
+        /// The number of records of dropped keyspaces that this step removed.
         records: u64,
-        /// The key at which the next step resumes. `None`: nothing is left.
+        /// The key at which the next step of the removal resumes. `None`: no records are left.
         next: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.

@@ -16,23 +16,23 @@ pub struct PluginJob {
     pub key: Key,
     pub plugin: ResolverHash,
     pub input: PluginInput,
-    /// The request's deadline. After it, the call can be skipped, because no client waits for the result.
+    /// The deadline of the client's request. A plugin call that has not started by then can be skipped.
     pub until: MonoUs,
 }
 
-/// The input of a [`PluginJob`].
+/// What a plugin is called with for a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PluginInput {
-    /// A client's query on the join of a data type's states.
+    /// A client's query on a CRDT value, whose states are merged first.
     View {
-        /// The states that R owners returned, at least one.
+        /// The CRDT states that the read quorum returned, at least one.
         states: Vec<Bytes>,
-        /// The client's query.
+        /// The client's query, in the data type's own format.
         text: Bytes,
     },
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
-    /// Several inputs, for the keys of one page.
+    /// One plugin input for each key of a range or a scan that needs the plugin.
     Many(Vec<PluginInput>),
 }
 
@@ -68,19 +68,18 @@ impl PluginInput {
     }
 }
 
-/// The output of a [`PluginJob`].
+/// What a plugin returned for a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PluginOutput {
-    /// The result of [`PluginInput::View`].
+    /// The data type's answer to a client's query.
     View(Result<Bytes, TypeError>),
-    /// The result of [`PluginInput::Merge`].
+    /// The resolver's merge of the siblings.
     Merge(Result<Merged, ResolveError>),
-    /// The results of [`PluginInput::Many`], in order.
+    /// One plugin output for each key of a range or a scan, in the order of the inputs.
     Many(Vec<PluginOutput>),
 }
 
 impl PluginJob {
-    /// Calls the plugin.
     #[must_use]
     pub fn call(&self, types: &dyn DataTypes, resolve: &dyn Resolve) -> PluginOutput {
         self.input.call(self.plugin, types, resolve)

@@ -21,10 +21,10 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// Set if the version has no dot yet: the wall clock in milliseconds, with which [`crate::index::dots`] allocates
-    /// the dot.
+    /// Set if the version has no dot yet: a reading of the hybrid logical clock, with which [`crate::index::dots`]
+    /// allocates the dot.
     pub allocate_dot: Option<u64>,
-    /// Set for a client's write, as opposed to a repair. The job rejects it if the record has a later timestamp.
+    /// Set for a client's write, as opposed to a repair. Such a write is rejected if the stored version is newer.
     pub fresh: bool,
     /// The durability that must be reached before the job is done.
     pub durability: Durability,
@@ -32,35 +32,36 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// Dots that must already be stored. Applying `superseded` without them would delete versions whose successors are
-    /// missing. Empty if `superseded` belongs to this version alone.
+    /// The dots of versions that must already be stored. Without them, the write's causal context would delete versions
+    /// whose successors are missing. Empty if the context belongs to this version alone.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
-    /// The receipt of the data type operation that produces or produced the version.
+    /// Identifies the CRDT operation behind the version. The id is stored with the version, to deduplicate retries.
     pub receipt: Option<ReceiptId>,
 }
 
-/// An operation on a data type. This node's writer thread applies it, so that it starts from a state that includes all
-/// earlier operations of this node.
+/// A CRDT operation. The writer thread applies it, so that the starting state includes all earlier operations of this
+/// node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
-    /// The versions that a quorum read returned. The job's `superseded` is the causal context of that read.
+    /// The versions that the quorum read before the operation returned. The write supersedes the causal context of that
+    /// read.
     pub seen: Vec<Version>,
     pub action: ApplyAction,
     /// The client connection that sent the operation, to which plugin failures are attributed.
     pub connection: u64,
 }
 
-/// What an [`Apply`] does to the state of a data type.
+/// What a write job does to the state of a CRDT.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplyAction {
-    /// Apply this operation to the state.
+    /// Apply this client operation to the CRDT state.
     Operate(Bytes),
     /// An earlier attempt applied the operation under this dot, but may not have reached a quorum. Write the state that
     /// contains the operation again.
     Rewrite(Dot),
-    /// Change nothing, and report whether this replica has a receipt for the operation.
+    /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
     Dedup,
 }
 
@@ -72,7 +73,7 @@ pub struct ReadJob {
     pub want: Want,
 }
 
-/// Reads a page of records from this node's store.
+/// Reads one page of records for a range or a scan from this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListJob {
     pub job: JobId,

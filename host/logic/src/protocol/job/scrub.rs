@@ -6,7 +6,7 @@ use crate::model::record::Record;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A disk job of the scrub.
+/// A disk job of scrub, the background check for corrupt records.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScrubJob {
     pub job: JobId,
@@ -20,22 +20,22 @@ pub enum ScrubWork {
     /// mismatch only makes a bucket suspect.
     Scan {
         partition: PartitionId,
-        /// The bucket at which the scan starts.
+        /// The hash bucket of the partition at which the scan starts.
         bucket: u16,
     },
-    /// Verify one bucket while no write runs, and correct its digests.
+    /// Verify the records of one hash bucket while no write runs, and correct the bucket's stored digests.
     Check { partition: PartitionId, bucket: u16 },
     /// Replace a damaged record with the other owners' copy.
     Restore {
         key: Key,
-        /// The merged record of the other owners. Empty if they do not have the key.
+        /// The merge of the other owners' records of the key. Empty if no other owner has the key.
         record: Record,
     },
     /// Mark restored records as verified by anti-entropy, so that the node still trusts them after a restart.
     Trust { keys: Vec<Key> },
 }
 
-/// The result of a [`ScrubJob`].
+/// The result of a disk job of scrub.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScrubOutcome {
     Scanned(Scanned),
@@ -43,7 +43,7 @@ pub enum ScrubOutcome {
     /// The record was replaced with the other owners' copy. The node serves it after anti-entropy has verified it.
     Restored,
     Trusted,
-    /// The engine can't read a bucket, because one of its files is corrupt.
+    /// The engine can't read a hash bucket of the partition, because one of the engine's files is corrupt.
     Unreadable {
         bucket: u16,
     },
@@ -51,27 +51,27 @@ pub enum ScrubOutcome {
     Failed,
 }
 
-/// The result of [`ScrubWork::Scan`].
+/// The result of scanning a part of a partition for corruption, while writes continue.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Scanned {
     /// The number of records scanned.
     pub records: u64,
     /// The total size of the scanned records.
     pub bytes: u64,
-    /// The bucket at which the next scan starts. `None`: the scan reached the end of the partition.
+    /// The hash bucket at which the next scan starts. `None`: the scan reached the end of the partition.
     pub next: Option<u16>,
-    /// The buckets whose digests did not match. A concurrent write can also cause a mismatch.
+    /// The hash buckets whose records did not match their stored digests. A concurrent write can also cause a mismatch.
     pub suspects: Vec<u16>,
 }
 
-/// The result of [`ScrubWork::Check`].
+/// The result of verifying one hash bucket of a partition while no write runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checked {
     /// The number of records checked.
     pub records: u64,
     /// The total size of the checked records.
     pub bytes: u64,
-    /// The engine keys of the damaged records. These records stay on disk, but are not served.
+    /// The storage keys of the damaged records. These records stay on disk, but are not served.
     pub damaged: Vec<Bytes>,
     /// Whether the digests did not match the records. If so, the disk has lost or changed data, even if `damaged` is
     /// empty.

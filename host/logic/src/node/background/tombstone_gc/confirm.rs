@@ -1,7 +1,8 @@
-//! Confirms partitions to the epoch log, so that their GC watermarks can advance.
+//! Confirms to the epoch log that the owners of a partition agree, so that tombstone GC may purge the partition.
 //!
-//! An owner compares the partition, all epochs in one session, with each other owner that has also closed the epoch. It
-//! then flushes its store and proposes `Confirm`.
+//! An epoch is *closed* when owners accept no more writes from it. An owner compares the partition, all epochs in one
+//! anti-entropy session, with each other owner that has also closed the epoch. The owner then flushes its store and
+//! proposes `Confirm`, which lets the partition's GC watermark advance.
 
 use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
@@ -15,31 +16,31 @@ use crate::replica::sync::End;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// The progress of one partition's confirmation.
+/// How far this node is in confirming, for tombstone GC, that a partition is in sync with its other owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// The partition waits for a free session, or for an unreachable owner.
+    /// The partition waits for capacity to run anti-entropy, or for an unreachable owner.
     #[default]
     Waiting,
-    /// A comparison with this owner is in progress.
+    /// An anti-entropy session compares the partition with this owner.
     Comparing(NodeId),
-    /// The partition was compared with all other owners, and waits for the flush and the `Confirm` entry.
+    /// The partition is in sync with all other owners. An fsync and a report to the epoch log are still to do.
     Compared,
 }
 
-/// A partition that this node has to confirm.
+/// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The closed epoch that is being confirmed; zero: the comparisons have not started.
+    /// The epoch up to which the owners must agree. Zero until the first comparison starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
-    /// The time under which the partition is listed in `TombstoneGc::due`.
+    /// When the next comparison of the partition is due. It is also the sort key in `TombstoneGc::due`.
     due: MonoUs,
 }
 
 impl Node {
-    /// Recomputes the partitions that this node has to confirm, after the cluster state has changed.
+    /// Recomputes which partitions this node must compare with their other owners for tombstone GC.
     pub(super) fn confirm_cluster(&mut self, step: &Step<'_>) {
         let now = step.now.mono_us;
         if self.gc.changes != self.state.changes {
@@ -64,8 +65,8 @@ impl Node {
         }
     }
 
-    /// Whether the partition's GC watermark waits for this node's confirmation, and no move or former owner blocks
-    /// that.
+    /// Whether tombstone GC waits for this node to compare the partition with its other owners. False while the
+    /// partition moves, or a former owner still has a copy.
     fn needs_confirmation(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
         let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
@@ -73,7 +74,7 @@ impl Node {
         is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
     }
 
-    /// Restarts a partition's confirmation after a pause.
+    /// Discards the comparisons that tombstone GC has made for a partition, and starts over after a pause.
     fn confirm_restart(&mut self, now: MonoUs, partition: PartitionId) {
         self.unconfirm(partition);
         self.gc.confirming.insert(partition, Confirming::default());
@@ -89,7 +90,7 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// When to flush the compared partitions: as soon as no comparison is running, or after `move_retry_ms`.
+    /// When to fsync the partitions that tombstone GC has compared: once no comparison runs, or after `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -107,13 +108,13 @@ impl Node {
         self.gc_job(step, JobPurpose::Flush(unflushed), GcWork::Flush);
     }
 
-    /// The partition that is compared next, and when.
+    /// The partition that tombstone GC compares next with its other owners, and when.
     pub(super) fn next_to_confirm(&self) -> Option<(MonoUs, PartitionId)> {
         let may_begin = self.sync_has_capacity() && self.knows_purged();
         self.gc.due.first().copied().filter(|_| may_begin)
     }
 
-    /// Compares the partitions that are due, as long as sessions are free.
+    /// Starts the comparisons that tombstone GC has due, as long as anti-entropy has capacity.
     pub(super) fn confirm_due(&mut self, step: &mut Step<'_>) {
         while let Some((at, partition)) = self.next_to_confirm().filter(|(at, _)| *at <= step.now.mono_us) {
             self.gc.due.remove(&(at, partition));
@@ -163,7 +164,8 @@ impl Node {
         let closed = one.closed;
         one.phase = Phase::Comparing(node);
         if !self.sync_start_full(step, (partition, node), Purpose::Gc(closed)) {
-            // The comparison can't start yet, for example because anti-entropy is comparing the same pair.
+            // The comparison can't start yet, for example because anti-entropy is comparing this partition with that
+            // owner.
             self.confirm_postpone(now, partition, true);
         }
     }
@@ -192,12 +194,12 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of the flush of compared partitions. `done` is false if the flush failed.
+    /// Handles the end of the fsync that follows the comparisons of tombstone GC. `done` is false if the fsync failed.
     pub(super) fn confirm_flushed(&mut self, now: MonoUs, partitions: Vec<(PartitionId, Epoch)>, done: bool) {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // The confirmation may have restarted during the flush.
+            // The comparisons of this partition may have restarted during the fsync.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }
@@ -210,7 +212,7 @@ impl Node {
         self.gc_propose_soon(now);
     }
 
-    /// The `Confirm` entry for the flushed partitions with the earliest closed epoch.
+    /// Builds the epoch log entry that reports partitions as compared and fsynced. It covers one epoch, the earliest.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {

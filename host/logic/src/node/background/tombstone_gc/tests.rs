@@ -31,7 +31,7 @@ fn epochs(cluster: &mut TestCluster, count: u64) {
     }
 }
 
-/// Three nodes that have run for enough epochs to report `Drained`.
+/// Three nodes that have run long enough to report to tombstone GC that their first epochs have no writes in flight.
 fn running_cluster() -> TestCluster {
     let mut cluster = TestCluster::new(&limits());
     epochs(&mut cluster, 4);

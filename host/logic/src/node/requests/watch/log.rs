@@ -8,15 +8,16 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The memory of an entry, without its key.
+/// The memory that one entry of the change log uses, without its key.
 const ENTRY_BYTES: usize = 64;
 
-/// The keys of a feed. A watch within one partition key needs only its bucket, so most writes are not recorded for it.
+/// The keys whose changes are logged together: a partition, or one hash bucket of it. A watch within one partition key
+/// needs only one bucket, so most writes are not logged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Scope {
     keyspace: KeyspaceId,
     partition: PartitionId,
-    /// `None`: all buckets.
+    /// The watched hash bucket of the partition. `None`: the whole partition.
     bucket: Option<u16>,
 }
 
@@ -26,31 +27,31 @@ impl Scope {
         Self { keyspace: span.keyspace, partition: span.partition, bucket: only.map(|place| place.bucket) }
     }
 
-    /// The two scopes that contain a bucket: the whole partition, and the bucket alone.
+    /// The two sets of watched keys that a write can affect: its whole partition, and its hash bucket alone.
     pub(super) fn around(keyspace: KeyspaceId, Place { partition, bucket }: Place) -> [Self; 2] {
         [None, Some(bucket)].map(|bucket| Self { keyspace, partition, bucket })
     }
 }
 
-/// One ring buffer for the node, indexed by scope.
+/// A ring buffer of recently changed keys, shared by all watches on this node and indexed by partition or bucket.
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
     feeds: BTreeMap<Scope, Feed>,
-    /// The feed of each entry, the oldest entry first.
+    /// The partition or bucket of each log entry, oldest entry first, for eviction.
     order: VecDeque<Scope>,
-    /// The position of the next entry.
+    /// The position that the next entry of the change log will get.
     head: u64,
     bytes: usize,
     waiting: usize,
 }
 
-/// The entries of one scope.
+/// The change log entries of one watched partition or hash bucket.
 #[derive(Debug, Default)]
 struct Feed {
-    /// The feed has all its entries from this position on.
+    /// The log position from which no entry of this partition or bucket is missing.
     first: u64,
     entries: VecDeque<Entry>,
-    /// Polls that wait for an entry in their span.
+    /// The watch requests that wait for a change, each with its key range.
     waiting: Vec<(Tag, Span)>,
     polled_us: MonoUs,
 }
@@ -66,7 +67,7 @@ impl ChangeLog {
         self.head
     }
 
-    /// The number of polls that wait.
+    /// The number of watch requests that wait for a change.
     pub(super) const fn waiting(&self) -> usize {
         self.waiting
     }
@@ -79,17 +80,18 @@ impl ChangeLog {
         self.feeds.contains_key(&scope)
     }
 
-    /// Starts or continues to record the changes of a span.
+    /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Cursors of an earlier feed of this scope must not fit the new one.
+            // Skip one position. This invalidates cursors from before logging was interrupted, which may have missed
+            // changes.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
         feed.polled_us = now_us;
     }
 
-    /// The entries of a span from a position on. `None` if the log no longer has all of them.
+    /// The logged changes of a key range from `position` on. `None` if the log no longer has all of them.
     pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a Entry>> {
         let feed = self.feeds.get(&Scope::of(span)).filter(|feed| (feed.first..=self.head).contains(&position))?;
         let at = feed.entries.partition_point(|entry| entry.position < position);
@@ -109,7 +111,7 @@ impl ChangeLog {
         }
     }
 
-    /// Appends an entry at [`Self::head`], and returns the polls that waited for it.
+    /// Appends a changed key to the log, and returns the watch requests that waited for that key.
     pub(super) fn push(&mut self, scope: Scope, engine_key: Bytes, bytes_max: usize) -> Vec<Tag> {
         let Some(feed) = self.feeds.get_mut(&scope) else { return Vec::new() };
         let woken = feed.waiting.extract_if(.., |(_, span)| span.contains(&engine_key));
@@ -133,12 +135,12 @@ impl ChangeLog {
         woken
     }
 
-    /// Stops recording the scopes that no watcher has polled since `since_us`.
+    /// Stops logging the partitions and buckets that no watcher has polled since `since_us`.
     pub(super) fn close_unpolled(&mut self, since_us: MonoUs) {
         self.remove(|_, feed| feed.waiting.is_empty() && feed.polled_us < since_us);
     }
 
-    /// Stops recording the partitions that `closes` selects. Returns whether there were any.
+    /// Stops logging changes of the partitions that `closes` selects. Returns whether any of them was being logged.
     pub(super) fn close(&mut self, closes: impl Fn((KeyspaceId, PartitionId)) -> bool) -> bool {
         self.remove(|scope, _| closes((scope.keyspace, scope.partition)))
     }
