@@ -1,8 +1,8 @@
-//! Runs value adapters, which transform values between the node and its storage engine. Each group commit is one plugin
-//! call, and so is each page that is read.
+//! Runs value adapters: plugins that encode (`pack`) and decode (`unpack`) values between the node and its storage
+//! engine. Each group commit is one plugin call, and so is each page of entries that is read.
 //!
-//! The host validates only the shape of the output: the number of rows and the size limit from the contract. The reader
-//! of a value is responsible for checking that the value is unchanged.
+//! The host validates only the shape of the output: the number of values, and the size limit from the plugin contract.
+//! The reader of a value is responsible for checking that the value is unchanged.
 
 use crate::bindings::storage_adapter::values as wit;
 use crate::builtin;
@@ -20,17 +20,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::Store;
 use wasmtime::component::InstancePre;
 
-/// The interface of adapters that transform values.
+/// The WIT interface that a storage adapter plugin exports to transform values.
 const INTERFACE: Interface = Interface("my-key-store:storage-adapter/values@0.1.1");
 /// The maximum length of the string that names an adapter's storage format, in characters.
 const FORM_CHARS_MAX: usize = 128;
-/// The maximum number of random bytes that an adapter may request per row.
+/// The maximum number of random bytes that a storage adapter may request for each value.
 const RANDOM_BYTES_MAX: u32 = 64;
-/// The size limit for the settings that the host passes to each call, in bytes.
+/// The size limit for an adapter's settings, which the host passes to the plugin in each call, in bytes.
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
-/// The maximum number of bytes that packing may add to a value.
+/// The maximum number of bytes that a storage adapter may add to a value when encoding it.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
-/// The size limit for the output of one call. It allows for the overhead that a chain of adapters may add.
+/// The size limit for the output of one plugin call. It allows for the bytes that a chain of adapters may add.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of idle instances per built-in adapter: one for the writer thread and one for each reader thread.
 const WARM_MAX: usize = 8;
@@ -45,20 +45,20 @@ pub(crate) struct Adapters<'a> {
     pub(crate) engines: &'a EngineRuntime,
 }
 
-/// Calls of an adapter since it was started.
+/// Statistics of a storage adapter plugin since it was started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ValueAdapterCounters {
-    /// Calls of `pack` and `unpack`.
+    /// The number of plugin calls that encode or decode values.
     pub calls: u64,
-    /// Values that were packed.
+    /// The number of values that the adapter encoded for storage.
     pub packed: u64,
-    /// Values that were unpacked.
+    /// The number of stored values that the adapter was asked to decode.
     pub unpacked: u64,
-    /// Unpacked values that the adapter reported as corrupt.
+    /// The number of stored values that the adapter could not decode because they are corrupt.
     pub damaged: u64,
-    /// Unpacked values that appear to use another encryption key or format. They are not included in `damaged`.
+    /// The number of stored values that appear to use an unknown encryption key or format. Not included in `damaged`.
     pub foreign: u64,
-    /// Calls that failed or returned invalid output. The affected reads and writes failed too.
+    /// The number of plugin calls that failed or returned invalid output. The affected reads and writes failed too.
     pub failures: u64,
 }
 
@@ -74,8 +74,8 @@ pub struct ValueAdapter {
     component: InstancePre<HostState>,
     values: wit::GuestIndices,
     deadline: Deadline,
-    /// The idle instances of a built-in adapter, which is known to be stateless. Other adapters get a fresh instance
-    /// for every call.
+    /// Idle plugin instances, kept for reuse only if the adapter is built in and so known to be stateless. Other
+    /// adapters get a new instance for every call.
     warm: Option<ArrayQueue<Instance>>,
     calls: AtomicU64,
     packed: AtomicU64,
@@ -161,7 +161,6 @@ impl ValueAdapter {
         &self.name
     }
 
-    /// The counters since the adapter was started.
     #[must_use]
     pub fn counters(&self) -> ValueAdapterCounters {
         ValueAdapterCounters {
@@ -203,13 +202,13 @@ impl ValueAdapter {
         instance.store.set_hostcall_fuel(ANSWER_BYTES_MAX);
         let answer = call(&mut instance).map_err(|error| self.deadline.explain_call(&instance.store, &error))?;
         if let Some(warm) = &self.warm {
-            // If the pool is full, the instance is dropped.
+            // If the pool of idle plugin instances is full, this instance is dropped.
             drop(warm.push(instance));
         }
         Ok(answer)
     }
 
-    /// Packs `rows` and returns the size of the instance's memory afterwards, in bytes.
+    /// Has the adapter encode `rows`, and returns the size of the plugin instance's memory afterwards, in bytes.
     pub(crate) fn memory_bytes(&self, rows: &Rows) -> Result<usize, AdaptError> {
         let random = vec![0; self.random_bytes * rows.len()];
         let batch = self.batch(rows, &random);
@@ -224,19 +223,19 @@ impl ValueAdapter {
 
     fn failed(&self, reason: String) -> AdaptError {
         let failures = self.failures.fetch_add(1, Relaxed) + 1;
-        // Log only at powers of two, because every operation of the node may fail here.
+        // Log only when the failure count is a power of two, because a broken adapter may fail every request.
         if failures.is_power_of_two() {
             tracing::error!(adapter = self.name, failures, reason, "a storage adapter failed; nothing was written");
         }
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// Counts values that appear to use another key or format. A single value suggests a bit flip in its key id. Many
-    /// values suggest that the adapter changed its format without renaming it.
+    /// Counts stored values that appear to use an unknown encryption key or format. A single such value suggests a bit
+    /// flip in its key id. Many suggest that the adapter changed its format but kept the format's name.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;
-        // Log only at powers of two, because scrubs and reads hit the same value repeatedly until it is repaired.
+        // Log only when the count reaches a power of two, because reads hit the same bad value until it is repaired.
         if foreign.checked_ilog2() > before.checked_ilog2() {
             tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
         }

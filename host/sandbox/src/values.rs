@@ -1,29 +1,28 @@
-//! The values of one conflict, and the read budget of a resolver.
+//! Passes conflicting values to a resolver plugin, and limits how many bytes the plugin may read.
 
 use bytes::Bytes;
 
-/// A resolver may read this many times the total size of the values.
+/// In one call, a resolver plugin may read this multiple of the total size of the conflicting values.
 const READS_MAX: u64 = 4;
-/// Extra bytes in a resolver's read budget. A merged value may also exceed the size of its inputs by this amount.
+/// Bytes added to the limit on what a resolver may read. A merged value may also exceed its inputs by this amount.
 pub(crate) const SLACK_BYTES: usize = 64 << 10;
 
-/// The key and the values of one conflict, in the order of its versions' dots.
+/// A key and the values of its conflicting versions, sorted by the dots of the versions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Values {
-    /// The key, without its keyspace.
+    /// The key that has the conflict, without its keyspace.
     pub key: Bytes,
     /// One value per version; empty for a delete.
     pub values: Vec<Bytes>,
 }
 
 impl Values {
-    /// The total size of the values, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.values.iter().map(Bytes::len).sum()
     }
 }
 
-/// The values of one conflict, with the resolver's remaining read budget.
+/// The values of one conflict, and the number of bytes that the resolver plugin may still read.
 pub(crate) struct Siblings {
     pub(crate) values: Values,
     bytes_left: u64,
@@ -35,7 +34,8 @@ impl Siblings {
         Self { values, bytes_left }
     }
 
-    /// Copies `bytes` for the plugin and charges them to the read budget. Exceeding the budget traps the call.
+    /// Copies `bytes` for the plugin and counts them against its read limit. Exceeding the limit aborts the plugin
+    /// call.
     pub(crate) fn metered_copy(&mut self, bytes: &Bytes) -> wasmtime::Result<Vec<u8>> {
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(|| {
             let most = self.values.bytes() as u64 * READS_MAX + SLACK_BYTES as u64;

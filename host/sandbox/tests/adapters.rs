@@ -1,4 +1,4 @@
-//! Tests of storage adapters: valid plans, rejected options and invalid plans.
+//! Tests how storage adapter plugins turn options into engine settings, including invalid options and invalid output.
 
 use crate::handwritten::{self, adapter, plan};
 use crate::sandbox;

@@ -1,4 +1,4 @@
-//! Tests of data types: the standard plugins obey the laws, and a hostile plugin can cause only an error.
+//! Tests of data type (CRDT) plugins: the standard ones merge correctly, and a hostile one can cause only an error.
 
 use crate::modules::data_type;
 use crate::{conflicts, handwritten, sandbox};
@@ -145,7 +145,7 @@ fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
     assert!(sandbox.has(resolves) && sandbox.runs(types) && sandbox.suspended().is_empty());
 }
 
-/// Asserts that `update` and `merge` with this body fail with a reason containing `said`, and the sandbox still works.
+/// Asserts that a data type plugin with the code `body` fails with the error text `said`, and the sandbox still works.
 fn assert_fails(body: &str, said: &str) {
     let (_home, sandbox) = sandbox();
     let hostile = sandbox.install_data_type("by-hand.wasm", &data_type(body)).expect("it is a data type");
@@ -166,7 +166,7 @@ fn hostile_data_types_are_contained() {
     assert_fails("(unreachable)", "unreachable");
     assert_fails("(i32.load (i32.const 0x7fffffff))", "out of bounds");
     assert_fails("(i32.const 0x7ffffff0)", "");
-    // A list that ends beyond the memory.
+    // The plugin returns a list that extends past the end of its memory.
     assert_fails(
         "(i32.store (i32.const 260) (i32.const 1)) (i32.store (i32.const 264) (i32.const -2)) (i32.const 256)",
         "",
@@ -177,7 +177,7 @@ fn hostile_data_types_are_contained() {
 fn oversized_states_operations_and_lists_are_rejected() {
     let home = tempfile::tempdir().expect("a directory");
     let options = SandboxOptions { directory: home.path().into(), state_bytes_max: 1_000, ..SandboxOptions::default() };
-    // The input of a call is limited to a quarter of the instance's memory.
+    // The input of a plugin call is limited to a quarter of the plugin's memory.
     let most = options.data_type_bytes_max / 4;
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let (big, long) = (vec![0_u8; most + 1], [0_u8; 1_001]);
@@ -197,7 +197,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // An existing state may exceed the size limit that applies to the result of an operation.
+    // The size limit for CRDT states applies only to the result of an operation, so an existing state may exceed it.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -216,7 +216,7 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // Install the or-set as an upload, which can be suspended. A large value must not cause a suspension.
+    // Install the or-set like an uploaded plugin, which the sandbox may suspend. A large value must not cause that.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))
@@ -240,7 +240,7 @@ fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     assert_eq!(count(&siblings), reply(items - 2));
     assert_eq!(count(&[(); 5].map(|()| full.clone())), reply(items));
 
-    // Three disjoint copies, as after a network partition, and their merged state.
+    // Three replicas of the set hold disjoint elements, as after a network partition. Their merge must be usable too.
     let apart = [full.clone(), or_set(2, items..2 * items), or_set(3, 2 * items..3 * items)];
     assert_eq!(count(&apart), reply(3 * items));
     assert!(matches!(apply(&apart, "add one more"), Err(TypeError::Refused(_))));

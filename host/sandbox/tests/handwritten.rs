@@ -5,16 +5,16 @@ pub(crate) const LWW: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lww.wasm
 pub(crate) const LONGEST: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/longest.wasm"));
 pub(crate) const FJALL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/fjall.wasm"));
 
-/// A `by-metadata` body that returns row 0 for every conflict. The list at address 32768 is all zeroes.
+/// WebAssembly code for a resolver that keeps the first version of every conflict. It returns a list of zeroes.
 pub(crate) const KEEP_FIRST: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
     (i32.const 64)";
 
-/// The name that `describe` returns in these test plugins.
+/// The name that the handwritten test plugins report to the host.
 const NAME: &str = "by-hand";
 
-/// A resolver whose `by-metadata` is `body`; `$conflicts` holds the number of conflicts.
+/// Builds a resolver plugin that decides with the WebAssembly code `body`. `$conflicts` is the number of conflicts.
 pub(crate) fn resolver(body: &str) -> Vec<u8> {
     resolver_with(NAME, "(memory (export \"memory\") 1)", "(i32.const 16)", body)
 }
@@ -58,7 +58,7 @@ pub(crate) fn adapter(answer: &[u8]) -> Vec<u8> {
     component(&text, "my-key-store:storage-adapter/adapter@0.1.0", ADAPTER)
 }
 
-/// The canonical ABI encoding of `ok(plan)` for the engine `fjall`.
+/// Encodes a storage adapter's successful reply that selects the engine fjall, in the canonical ABI of components.
 pub(crate) fn plan(sees: u8, cache_bytes: u64, memtable_bytes: u64, workers: u32) -> Vec<u8> {
     let mut bytes = vec![0; 56];
     bytes[8..12].copy_from_slice(&512u32.to_le_bytes());
@@ -70,7 +70,7 @@ pub(crate) fn plan(sees: u8, cache_bytes: u64, memtable_bytes: u64, workers: u32
     bytes
 }
 
-/// A bump allocator that starts at address 4096.
+/// WebAssembly code for the test plugins' bump allocator, whose heap starts at address 4096.
 const REALLOC: &str = r#"
     (global $next (mut i32) (i32.const 4096))
     (func (export "cabi_realloc") (param $old i32) (param $old-size i32) (param $align i32) (param $size i32) (result i32)
@@ -81,7 +81,7 @@ const REALLOC: &str = r#"
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
 
-/// Data segments that put the result of `describe` at address 16: name, version and an empty option list.
+/// WebAssembly data segments that put a plugin's self-description at address 16: name, version and no options.
 fn about(name: &str) -> String {
     let mut record = Vec::new();
     for word in [128, name.len(), 120, 1, 0, 0] {
@@ -95,11 +95,11 @@ fn escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\{byte:02x}")).collect()
 }
 
-/// The types and functions of an interface, and how its functions are lifted from the core instance `$i`.
+/// The types and functions of a WIT interface, and the text that wraps a core module's functions to export them.
 struct Interface {
-    /// The types, as (name, definition). A definition may refer to earlier types.
+    /// The interface's types, as (name, definition). A definition may refer to earlier types.
     types: &'static [(&'static str, &'static str)],
-    /// The functions, as (name, signature).
+    /// The interface's functions, as (name, signature).
     functions: &'static [(&'static str, &'static str)],
 }
 

@@ -7,7 +7,7 @@ use mks_sandbox::{Sandbox, SandboxError, SandboxOptions};
 use std::sync::Arc;
 
 const MEMORY: &str = "(memory (export \"memory\") 1)";
-/// A loop that takes a few hundred milliseconds. The global starts at zero, because every call gets a fresh instance.
+/// WebAssembly code that loops for a few hundred milliseconds. Each call gets a new instance, so it counts from zero.
 const SLOW: &str = "(loop $on
     (global.set $calls (i32.add (global.get $calls) (i32.const 1)))
     (br_if $on (i32.lt_u (global.get $calls) (i32.const 300000000))))";
@@ -16,7 +16,7 @@ fn refusal(sandbox: &Sandbox, bytes: &[u8]) -> SandboxError {
     sandbox.install_resolver("evil.wasm", bytes).expect_err("must be refused")
 }
 
-/// Installs a resolver with this body and calls it with two conflicts.
+/// Installs a resolver plugin with the WebAssembly code `body`, and calls it with two conflicts.
 fn ask(sandbox: &Sandbox, body: &str) -> Result<Vec<Verdict>, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &resolver(body)).expect("it is a resolver");
     sandbox.resolve(hash, &conflicts(2))
@@ -28,7 +28,7 @@ fn assert_still_works(sandbox: &Arc<Sandbox>) {
     assert_eq!(sandbox.resolve(lww, &conflicts(2)), Ok(vec![Verdict::Keep(1); 2]));
 }
 
-/// Asserts that two calls of a resolver with this body fail with `reason`, and that the sandbox still works.
+/// Asserts that a resolver plugin with the code `body` fails twice with `reason`, and that the sandbox still works.
 fn assert_fails(body: &str, reason: &str) {
     let (_home, sandbox) = sandbox();
     for _ in 0..2 {
@@ -223,7 +223,7 @@ fn a_small_component_that_expands_too_much_is_rejected() {
 
 #[test]
 fn a_component_beyond_the_size_limit_is_refused_unread() {
-    // Larger than any built-in plugin.
+    // This size limit is above the size of every built-in plugin.
     const LIMIT: usize = 1 << 20;
     let home = tempfile::tempdir().expect("a directory");
     let options =
@@ -255,7 +255,7 @@ fn a_forbidden_import_is_rejected_with_advice() {
         let error = refusal(&sandbox, &wat::parse_str(text).expect("a component")).to_string();
         assert!(error.contains(fix), "{error}");
     }
-    // Only resolvers may import the `siblings` interface.
+    // Only resolver plugins may import `siblings`, the host interface that reads conflicting values.
     let text = r#"(component (import "my-key-store:resolver/siblings@0.1.1"
         (instance (export "key" (func (result (list u8)))))))"#;
     let bytes = wat::parse_str(text).expect("a component");
@@ -375,7 +375,7 @@ fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
 fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     let home = tempfile::tempdir().expect("a directory");
     let (slow, quick) = (resolver(&format!("{SLOW}{KEEP_FIRST}")), resolver(KEEP_FIRST));
-    // Find the smallest pool that has a slot for one call in addition to the built-in resolvers.
+    // Find the smallest pool of plugin instances that fits the built-in resolvers and one more call.
     let open = |instances_max| {
         let options =
             SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };

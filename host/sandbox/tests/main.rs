@@ -1,4 +1,4 @@
-//! Tests of the sandbox. Built-in plugins must match the native rules, and a hostile plugin can cause only an error.
+//! Tests of the plugin sandbox. Built-in plugins must match their native versions; hostile ones can only cause errors.
 
 mod adapters;
 mod cache;

@@ -4,17 +4,17 @@ use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
 const COMMON: &str = include_str!("../../../proto/plugin/common.wit");
-/// The current contracts.
+/// The current WIT contracts for plugins.
 pub(crate) const RESOLVER: &str = include_str!("../../../proto/plugin/resolver.wit");
 pub(crate) const DATATYPE: &str = include_str!("../../../proto/plugin/datatype.wit");
-/// The first released contracts. Plugins built against them must always load.
+/// The first released WIT contracts. Plugins built against them must always load.
 pub(crate) const RESOLVER_0_1_0: &str = include_str!("../../../proto/past/resolver-0.1.0.wit");
 
 pub(crate) const STORAGE_ADAPTER: &str = include_str!("../../../proto/plugin/storage-adapter.wit");
 const STORAGE_ENGINE: &str = include_str!("../../../proto/plugin/storage-engine.wit");
 pub(crate) const STORAGE_ADAPTER_0_1_0: &str = include_str!("../../../proto/past/storage-adapter-0.1.0.wit");
 
-/// A bump allocator that starts at address 65536.
+/// WebAssembly code for the test plugins' bump allocator, whose heap starts at address 65536.
 const REALLOC: &str = r#"
     (global $next (mut i32) (i32.const 65536))
     (func (export "cabi_realloc") (param i32 i32) (param $align i32) (param $size i32) (result i32)
@@ -24,7 +24,7 @@ const REALLOC: &str = r#"
             (i32.sub (i32.const 0) (local.get $align))))
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
-/// Data segments with the name at address 128, the version at 120, and the `describe` result at 16.
+/// WebAssembly data segments with a plugin's name at address 128, its version at 120, and its self-description at 16.
 const ABOUT: &str = r#"
     (data (i32.const 16) "\80\00\00\00\07\00\00\00\78\00\00\00\01\00\00\00")
     (data (i32.const 120) "1")
@@ -44,8 +44,8 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     encoded.unwrap_or_else(|error| panic!("{error:#}\n{text}"))
 }
 
-/// Builds a resolver whose `by-metadata` is `body`. `$conflicts` is the number of conflicts, and `$ends` points to
-/// their end offsets.
+/// Builds a resolver plugin that decides from metadata with the WebAssembly code `body`. There, `$conflicts` is the
+/// number of conflicts, and `$ends` points to the end offset of each conflict's versions.
 pub(crate) fn resolver(contract: &str, version: &str, body: &str) -> Vec<u8> {
     component(contract, "resolver", "", &resolve(version, body))
 }
@@ -60,19 +60,19 @@ fn resolve(version: &str, body: &str) -> String {
     )
 }
 
-/// A `by-metadata` body that returns the `u32` values at address 32768.
+/// WebAssembly code for a resolver that returns the `u32` list at address 32768 as its decisions.
 pub(crate) const ANSWERS: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
     (i32.const 64)";
 
-/// Builds a resolver that always requests values, and whose `by-value` is `body`. It imports `$value`, `$read` and
-/// `$key`.
+/// Builds a resolver plugin that always asks for the conflicting values, and then runs the WebAssembly code `body`.
+/// That code may call the host functions `$value`, `$read` and `$key`.
 pub(crate) fn value_resolver(body: &str) -> Vec<u8> {
     value_resolver_with(ANSWERS, body)
 }
 
-/// Builds a value resolver with custom bodies for `by-metadata` and `by-value`.
+/// Builds a resolver plugin with custom WebAssembly code for both steps: deciding from metadata, and from values.
 pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     let imports = r#"
         (import "my-key-store:resolver/siblings@0.1.1" "key" (func $key (param i32)))
@@ -98,8 +98,8 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     )
 }
 
-/// Builds a data type whose `update` and `merge` are `body`. Its other functions return the zeroes at address 256,
-/// which encode an empty `ok`.
+/// Builds a data type plugin whose `update` and `merge` run the WebAssembly code `body`. Its other functions return the
+/// zeroes at address 256, which encode an empty `ok`.
 pub(crate) fn data_type(body: &str) -> Vec<u8> {
     let functions = format!(
         r#"(func $deeper (param i32) (result i32) (i32.add (i32.const 1) (call $deeper (local.get 0))))
@@ -115,7 +115,7 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
     component(DATATYPE, "datatype", "", &functions)
 }
 
-/// Builds an empty storage engine whose `get` is `body`. It imports `$create`.
+/// Builds a storage engine plugin without data, whose `get` runs the code `body`. That code may call `$create`.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
     // The zeroes at address 256 encode an empty `ok` for every result type.
@@ -140,10 +140,10 @@ pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// The exports of a storage adapter. The plan is at address 256, and its engine name is the first `engine_bytes` bytes
-/// of `fjall`.
+/// Returns WebAssembly code for a storage adapter that replies with the engine settings at address 256. They name the
+/// engine by the first `engine_bytes` bytes of "fjall".
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
-    // The plan has two workers, and zero bytes for cache and memtables.
+    // The engine settings ask for two worker threads, and for zero bytes of cache and memtables.
     format!(
         r#"(data (i32.const 256) "\00\00\00\00\00\00\00\00\00\02\00\00\{engine_bytes:02x}\00\00\00\{sees:02x}")
         (data (i32.const 308) "\02")
@@ -154,8 +154,8 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
     )
 }
 
-/// Builds a value adapter with the given `pack` and `unpack` bodies. They can use `$values`, `$values_bytes`, `$ends`
-/// and `$rows`.
+/// Builds a storage adapter plugin that encodes values with the WebAssembly code `pack`, and decodes them with
+/// `unpack`. The code can use the parameters `$values`, `$values_bytes`, `$ends` and `$rows`.
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";

@@ -1,4 +1,4 @@
-//! Compares the built-in resolvers with the native rules in `mks_logic`.
+//! Checks that the built-in resolver plugins decide conflicts like their native Rust versions in `mks_logic`.
 
 use crate::{conflicts, handwritten, sandbox};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -24,10 +24,10 @@ fn hash_of(name: &str) -> ResolverHash {
 
 /// The timestamp, size, tombstone flag and digest of a version.
 type Facts = (u64, u32, bool, u64);
-/// Versions by node, incarnation and counter.
+/// The concurrent versions of a key, indexed by dot (node, incarnation, counter).
 type Siblings = BTreeMap<(u64, u64, u64), Facts>;
 
-/// Generates the metadata of a version. The ranges are small, so that ties are common.
+/// Generates random metadata for a version. Each field has few possible values, so that ties are common.
 fn facts() -> impl Strategy<Value = Facts> {
     (0..4u64, 0..3u32, any::<bool>(), 0..3u64)
 }
@@ -36,7 +36,7 @@ fn siblings() -> impl Strategy<Value = Siblings> {
     proptest::collection::btree_map((0..4u64, 1..3u64, 1..4u64), facts(), 1..6)
 }
 
-/// Builds the resolver's input columns, and the timestamp and dot of each row, grouped by conflict.
+/// Converts conflicts to a resolver's columnar input. Also returns each version's timestamp and dot, by conflict.
 fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Timestamp, Dot)>>) {
     let mut columns = Columns::default();
     let mut rows = Vec::new();

@@ -1,4 +1,4 @@
-//! Tests of storage engine plugins: `bitcask` obeys the laws, and misbehaving engines are contained.
+//! Tests of storage engine plugins: `bitcask` meets the engine contract, and a misbehaving plugin causes only errors.
 
 use crate::modules::{storage_engine, value_adapter};
 use crate::sandbox;
@@ -72,7 +72,7 @@ impl Files for NoFiles {
     }
 }
 
-/// Opens an empty storage engine whose `get` is `body`.
+/// Opens a storage engine plugin without data, whose `get` runs the WebAssembly code `body`.
 fn by_hand(body: &str) -> Box<dyn PluginEngine> {
     let home = tempfile::tempdir().expect("a directory");
     let directory = home.path().join("plugins");

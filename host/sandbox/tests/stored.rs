@@ -26,7 +26,7 @@ fn chains(sandbox: &Sandbox) -> Vec<Adapters> {
 }
 
 fn options(engine: Engine, directory: &Path) -> Options {
-    // Use small sizes to trigger flushes and compactions.
+    // Use small buffers, so that the test triggers flushes and compactions.
     let (cache_bytes, memtable_bytes, reserve_bytes) = (1 << 20, 128 << 10, 0);
     Options { directory: directory.into(), engine, cache_bytes, memtable_bytes, reserve_bytes, ..Options::default() }
 }

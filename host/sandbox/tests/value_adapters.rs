@@ -131,7 +131,7 @@ fn an_adapter_that_names_no_engine_gives_no_plan() {
     assert!(error.to_string().contains("names no engine"), "{error}");
 }
 
-/// A `pack` or `unpack` body that returns its input columns unchanged.
+/// WebAssembly code for a storage adapter that returns all values unchanged.
 const IDENTITY: &str = "
     (i32.store (i32.const 64) (local.get $values)) (i32.store (i32.const 68) (local.get $values_bytes))
     (i32.store (i32.const 72) (local.get $ends)) (i32.store (i32.const 76) (local.get $rows))
@@ -204,7 +204,7 @@ fn the_built_in_adapters_obey_the_laws() {
     }
 }
 
-/// A faulty adapter that applies a function in `pack` and does nothing in `unpack`.
+/// A faulty storage adapter that changes values when they are written, and does not undo that when they are read.
 struct Wrong(fn(&mut Rows));
 
 impl Adapt for Wrong {

@@ -1,4 +1,4 @@
-//! Tests of value resolvers (allowed reads and valid verdicts), and of compatibility with older contracts.
+//! Tests of resolver plugins that read values: what they may read and return, and compatibility with older contracts.
 
 use crate::modules::{self, ANSWERS, RESOLVER, RESOLVER_0_1_0, value_resolver, value_resolver_with};
 use crate::{conflicts, sandbox};
@@ -9,7 +9,7 @@ use mks_sandbox::{Moment, Outcome, Plugin, Sandbox, SandboxError, Values};
 
 const CART: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cart-merge.wasm"));
 
-/// A function body that returns a `verdict` at address 64: the variant's case, then two 32-bit words.
+/// Builds WebAssembly code that returns a resolver's decision at address 64: the enum tag, then two 32-bit words.
 fn verdict(case: u32, first: &str, second: u32) -> String {
     format!(
         "(i32.store8 (i32.const 64) (i32.const {case})) (i32.store (i32.const 68) {first})
@@ -22,7 +22,7 @@ fn values(values: &[&str]) -> Values {
     Values { key: bytes::Bytes::from_static(b"key"), values }
 }
 
-/// Resolves one conflict between the values "one" and "two", with a resolver whose `by-value` is `body`.
+/// Resolves a conflict between the values "one" and "two", with a resolver that runs the WebAssembly code `body`.
 fn resolve(sandbox: &Sandbox, body: &str) -> Result<Outcome, ResolveError> {
     let hash = sandbox.install_resolver("by-hand.wasm", &value_resolver(body)).expect("it is a resolver");
     sandbox.resolve_by_value(hash, &conflicts(1), values(&["one", "two"]))
@@ -62,7 +62,7 @@ fn by_value_verdicts_are_returned_unchanged() {
 #[test]
 fn values_and_the_key_can_be_read_whole_and_in_pieces() {
     let (_home, sandbox) = sandbox();
-    // The import writes the address and the length of the returned list to address 80.
+    // The host function writes the address and the length of the bytes that it returns to address 80.
     let merged = verdict(3, "(i32.load (i32.const 80))", 3);
     for (read, expected) in [
         ("(call $value (i32.const 1) (i32.const 80))", "two"),
@@ -110,7 +110,7 @@ fn a_failed_by_value_call_returns_the_reason() {
         let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };
         assert!(reason.contains(said), "`{reason}` does not say `{said}`");
     }
-    // Reads are metered. Otherwise a plugin that reuses one buffer could make the host copy data until the deadline.
+    // The host limits what a resolver reads. Otherwise a plugin could make the host copy data until the deadline.
     let reads = "(loop (call $read (i32.const 0) (i32.const 0) (i32.const 2000) (i32.const 80))
         (global.set $next (i32.const 65536)) (br 0)) (unreachable)";
     let hash = sandbox.install_resolver("reader.wasm", &value_resolver(reads)).expect("a resolver");
@@ -209,7 +209,7 @@ fn the_law_check_skips_siblings_that_exceed_the_merge_limit() {
     assert!(passed.writes > u64::from(passed.cases), "there was a conflict");
 }
 
-/// Runs the law check on a resolver whose `by-metadata` is `body`, and returns the law that the resolver breaks.
+/// Runs the property tests for resolvers on a plugin with the code `body`, and returns the property that it violates.
 fn broken_law(body: &str) -> Law {
     let (_home, sandbox) = sandbox();
     let component = modules::resolver(RESOLVER, "0.1.1", body);

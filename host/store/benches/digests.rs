@@ -37,7 +37,7 @@ const GROUPS_PER_ROUND: u64 = 600;
 /// Unit of the CPU times in `/proc/self/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The baseline, which maintains no digests.
+/// The baseline of the benchmark, which maintains no anti-entropy digests.
 struct NoDigests;
 
 impl Digests for NoDigests {
@@ -76,7 +76,7 @@ impl Digests for NoDigests {
     }
 }
 
-/// Maintains digests as a node does.
+/// Maintains anti-entropy digests as a node does.
 struct NodeDigests(Mutex<DigestTable>);
 
 impl HoldsDigests for NodeDigests {
@@ -116,7 +116,7 @@ impl MetaCache for CachedMeta {
     }
 }
 
-/// A resolver that keeps the last row. That equals last write wins, because the writes arrive in timestamp order.
+/// A resolver that keeps the last version in its input. That is last write wins, as writes arrive in timestamp order.
 struct LastWins;
 
 impl Resolve for LastWins {
@@ -147,7 +147,7 @@ impl DataTypes for LastWins {
     }
 }
 
-/// Hashes a counter, so that the engine can't benefit from a sequential access pattern.
+/// Derives a key by hashing a counter, so that the engine can't benefit from a sequential access pattern.
 fn mix(n: u64) -> u64 {
     (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20
 }
@@ -183,7 +183,7 @@ fn write(n: u64) -> WriteJob {
     }
 }
 
-/// A store with or without digests, and its measurements.
+/// One variant of the benchmark: a store with or without anti-entropy digests, and its measured times.
 struct Side {
     store: Arc<dyn Store>,
     digests: Box<dyn Digests>,
@@ -247,7 +247,7 @@ fn main() {
     for &engine in BUILT.iter().filter(|engine| **engine != Engine::Memory) {
         let mut sides = [Side::new(engine, false), Side::new(engine, true)];
         for round in 0..ROUNDS {
-            // Alternate the order, so that neither variant always runs first.
+            // Alternate between the stores with and without digests, so that neither always runs first.
             sides.reverse();
             for side in &mut sides {
                 side.round(1 + round as u64 * GROUPS_PER_ROUND * GROUP);

@@ -15,7 +15,7 @@ const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 1024;
 const BATCH: u64 = 100;
 
-/// Hashes a counter, so that the engine can't benefit from a sequential access pattern.
+/// Derives a key by hashing a counter, so that the engine can't benefit from a sequential access pattern.
 fn mix(n: u64) -> u64 {
     (n ^ (n >> 31)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20
 }
@@ -101,7 +101,7 @@ fn engines(c: &mut Criterion) {
     }
 }
 
-/// Measures the overhead of a shadow engine by running the same puts with and without one.
+/// Measures the cost of mirroring writes to a second (shadow) engine, by running the same puts with and without one.
 fn shadows(c: &mut Criterion) {
     let durable = || BUILT.iter().copied().filter(|engine| *engine != Engine::Memory);
     for (engine, second) in durable().flat_map(|engine| durable().map(move |second| (engine, second))) {
@@ -109,7 +109,7 @@ fn shadows(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         for (name, second) in [("alone", None), ("with", Some(second))] {
             let directory = tempfile::tempdir().expect("a temporary directory");
-            // No shadow keeps up with back-to-back writes, so its queue is unbounded here.
+            // A shadow (mirror) engine can't keep up with back-to-back writes, so its queue is unbounded here.
             let shadow = second.map(|engine| ShadowOptions {
                 engine: Options { engine, ..Options::default() },
                 queue_bytes_max: u64::MAX,
@@ -124,8 +124,8 @@ fn shadows(c: &mut Criterion) {
                 n += 1;
                 n
             };
-            // Back to back, the two engines compete for cores and the disk. With pauses, only the writer's own overhead
-            // remains.
+            // With back-to-back puts, the primary and shadow engines compete for cores and the disk. With pauses
+            // between puts, the benchmark measures only the overhead on the writer's thread.
             for (load, pause) in [("put", Duration::ZERO), ("put with pauses", Duration::from_micros(200))] {
                 group.bench_function(BenchmarkId::new(load, name), |b| {
                     b.iter_batched(

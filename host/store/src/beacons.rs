@@ -17,28 +17,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Interval between beacons while batches are written. A corrupt journal can lose this window of writes undetected.
+/// Interval between beacons (markers that detect lost writes). Writes after the last synced one can be lost undetected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// Size of the file `floor`: a beacon number and its hash. A disk writes so few bytes atomically.
+/// Size of the file that holds the last synced marker's number and its hash. A disk writes so few bytes atomically.
 const FILE_BYTES: usize = 16;
 
-/// Tracks the last written and the last synced beacon, and stores the number of the synced beacon in a file.
+/// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
 #[derive(Debug)]
 pub(crate) struct Beacons {
     file: File,
-    /// Number of the newest beacon that was written to the engine.
+    /// Number of the newest marker record that was written to the engine.
     written: AtomicU64,
-    /// Number of the newest beacon that an fsync has covered.
+    /// Number of the newest marker record that an fsync has made durable.
     synced: AtomicU64,
 }
 
 impl Beacons {
-    /// Name of the file that holds the number of the last synced beacon.
+    /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
     pub(crate) const FILE: &str = "floor";
 
-    /// Reads the number of the last synced beacon from `path`. A missing or torn file counts as 0, which skips the
-    /// check.
+    /// Reads the number of the last synced marker record from `path`. A missing or torn file counts as 0, which
+    /// disables the check for lost writes.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut stored = [0; FILE_BYTES];
@@ -51,7 +51,7 @@ impl Beacons {
         Ok(Self { file, written: AtomicU64::new(synced), synced: AtomicU64::new(synced) })
     }
 
-    /// Checks that every table contains the last synced beacon or a newer one.
+    /// Detects lost writes: every table must contain the last synced marker record (beacon) or a newer one.
     ///
     /// # Errors
     /// [`StoreError::Corrupt`] if a table has lost synced data, or the error of a failed read.
@@ -71,8 +71,8 @@ impl Beacons {
         Ok(())
     }
 
-    /// Returns the next beacon number, and the changes that write it to every table. Call [`Self::mark_written`] after
-    /// applying them.
+    /// Returns the number of the next marker record (beacon), and the changes that write it to every table. Call
+    /// [`Self::mark_written`] after applying the changes.
     pub(crate) fn next(&self) -> (u64, impl Iterator<Item = Change>) {
         let next = self.written.load(Ordering::Acquire) + 1;
         let value = Bytes::copy_from_slice(&next.to_le_bytes());
@@ -82,22 +82,22 @@ impl Beacons {
         (next, changes)
     }
 
-    /// Records that the engine has applied beacon `number`.
+    /// Notes that the engine has written the marker record (beacon) with this number.
     pub(crate) fn mark_written(&self, number: u64) {
         self.written.fetch_max(number, Ordering::AcqRel);
     }
 
-    /// The newest beacon that an fsync which starts now will cover.
+    /// Number of the newest marker record (beacon) that an fsync would make durable if it started now.
     pub(crate) fn covered_by_sync(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Records in the file that an fsync has covered beacon `number`. Calls must not overlap.
+    /// Saves to a file that an fsync has made the marker record (beacon) `number` durable. Calls must not overlap.
     pub(crate) fn mark_synced(&self, number: u64) {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // This write may fail or be lost. An older number detects less data loss, but never causes a false alarm.
+        // This write may fail or be lost. An outdated file may miss some data loss, but never causes a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -26,17 +26,17 @@ use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Longest part of a value, bytes.
+/// Values are split into parts of at most this many bytes, because adapter plugins have little memory.
 const PART_BYTES: usize = 1 << 20;
 
-/// Limit of the total size of the unpacked values in one adapter call, bytes.
+/// Limit on the total size of the values in one adapter call, measured before encoding, bytes.
 const CALL_BYTES: usize = 1 << 20;
 
-/// Rows in the first page of a scan (`MIN`). Each further page doubles in size, up to `MAX`.
+/// Entries that a scan decodes in its first adapter call (`MIN`). The number doubles with each call, up to `MAX`.
 const PAGE_ROWS_MIN: usize = 16;
 const PAGE_ROWS_MAX: usize = 512;
 
-/// First byte of a stored value: `WHOLE` if it has one part, and `PARTS` if it has several.
+/// First byte of a stored value: `WHOLE` if the adapters encoded it in one piece, and `PARTS` if it was split.
 const WHOLE: u8 = 1;
 const PARTS: u8 = 2;
 
@@ -44,7 +44,7 @@ const PARTS: u8 = 2;
 #[derive(Clone, Default)]
 pub(crate) struct Chain(Vec<Arc<dyn Adapt>>);
 
-/// A key and its packed value, as stored in the engine.
+/// A key and its value as the engine stores them, with the value encoded by the adapters.
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
 impl Chain {
@@ -118,8 +118,8 @@ impl Chain {
         self.walk(table, end, visit, &mut |visit| from.scan_back(table, start, end, visit))
     }
 
-    /// Runs `scan` on the engine, unpacks its values page by page, and passes them to `visit`. Works in both
-    /// directions.
+    /// Runs `scan` on the engine, decodes the values in groups through the adapters, and passes them to `visit`. Works
+    /// for ascending and descending scans.
     fn walk(
         &self,
         table: Table,
@@ -150,8 +150,8 @@ impl Chain {
         }
     }
 
-    /// Unpacks a page of stored entries and passes them to `visit`. Returns `Break` if the visitor has stopped the
-    /// scan.
+    /// Decodes a group of stored entries through the adapters, and passes them to `visit`. Returns `Break` if `visit`
+    /// has stopped the scan.
     fn visit_page(
         &self,
         table: Table,
@@ -170,8 +170,8 @@ impl Chain {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Unpacks the value of each entry. A value that can't be unpacked is returned as [`UNREADABLE`] plus its stored
-    /// bytes.
+    /// Decodes the value of each entry through the adapters. A value that can't be decoded is returned as the prefix
+    /// [`UNREADABLE`] plus its stored bytes.
     fn unpack(&self, table: Table, entries: &[Entry<'_>]) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut calls = Calls::default();
         let stored: Vec<Option<Stored<'_>>> = entries.iter().map(|(_, stored)| Stored::read(stored)).collect();
@@ -197,8 +197,8 @@ impl Chain {
         let mut outcomes = vec![Unpacked::Whole; rows.len()];
         for adapter in self.0.iter().rev() {
             let found = adapter.unpack(rows).map_err(failed)?;
-            // Keep the first failure of each row. Later adapters get garbage for that row, so their results mean
-            // nothing.
+            // Keep the first decoding failure of each value. Later adapters in the chain get garbage for that value, so
+            // their results mean nothing.
             for (outcome, found) in outcomes.iter_mut().zip(found) {
                 *outcome = if *outcome == Unpacked::Whole { found } else { *outcome };
             }
@@ -230,7 +230,7 @@ fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     }
 }
 
-/// Number of parts of a value with a length of `bytes`. An empty value has one part.
+/// Number of parts into which a value of length `bytes` is split for the adapters. An empty value has one part.
 fn parts_of(bytes: usize) -> usize {
     bytes.div_ceil(PART_BYTES).max(1)
 }
@@ -239,16 +239,16 @@ fn split(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..parts_of(value.len())).map(|i| &value[i * PART_BYTES..value.len().min((i + 1) * PART_BYTES)])
 }
 
-/// Groups the parts of values into adapter calls of bounded size.
+/// Groups values, with long ones split into parts, into adapter calls of bounded size.
 #[derive(Default)]
 struct Calls {
     calls: Vec<Rows>,
-    /// Unpacked size of the parts in the last call, bytes.
+    /// Size of the data in the last adapter call so far, measured before encoding, bytes.
     bytes: usize,
 }
 
 impl Calls {
-    /// Adds the parts of a value whose unpacked length is `bytes`.
+    /// Adds all parts of one value to the adapter calls. `bytes` is the value's length before encoding.
     fn add_parts<'a>(&mut self, table: Table, key: &[u8], parts: impl Iterator<Item = &'a [u8]>, bytes: usize) {
         let count = parts_of(bytes);
         for (i, part) in parts.enumerate() {
@@ -274,7 +274,7 @@ impl Calls {
     }
 }
 
-/// Encodes packed `parts` in the stored format. `bytes` is the length of the unpacked value.
+/// Joins the adapter-encoded `parts` of a value into the stored format. `bytes` is the value's length before encoding.
 fn join(bytes: usize, parts: &[&[u8]]) -> Bytes {
     const HEAD_BYTES: usize = 16;
     let all: usize = parts.iter().map(|part| part.len()).sum();
@@ -288,9 +288,9 @@ fn join(bytes: usize, parts: &[&[u8]]) -> Bytes {
     out.into()
 }
 
-/// A value from the engine, split into its parts, which are still packed.
+/// A stored value, split into the parts that the adapters have yet to decode.
 struct Stored<'a> {
-    /// Length of the unpacked value.
+    /// Length of the original value, before the adapters encoded it.
     bytes: usize,
     parts: Vec<&'a [u8]>,
 }
@@ -303,7 +303,7 @@ impl<'a> Stored<'a> {
         let count = parts_of(bytes);
         match (*kind, count) {
             (WHOLE, 1) => Some(Self { bytes, parts: vec![at] }),
-            // Each part needs at least one byte for its length, which bounds `count`.
+            // Reject an impossible number of parts: each part of the value needs at least one byte for its length.
             (PARTS, 2..) if count <= at.len() => {
                 let lengths: Vec<usize> = (0..count).map(|_| get_varint(&mut at)).collect::<Option<_>>()?;
                 let mut parts = Vec::with_capacity(count);
@@ -318,10 +318,10 @@ impl<'a> Stored<'a> {
         }
     }
 
-    /// Concatenates the unpacked parts. Returns `None` if a part could not be unpacked, or the total length is wrong.
+    /// Joins the decoded parts of a value. Returns `None` if a part could not be decoded, or the total length is wrong.
     ///
-    /// A part with a foreign key or format counts as corrupt too: with the wrong key or format, the store would not
-    /// have opened.
+    /// A part that names an unknown encryption key or format counts as corrupt too: with the wrong key or format, the
+    /// store would not have opened.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
         let mut whole = true;
@@ -333,7 +333,7 @@ impl<'a> Stored<'a> {
     }
 }
 
-/// Reads the length of the unpacked value from the header of a stored value.
+/// Reads a value's original length, before the adapters encoded it, from the header of the stored value.
 fn unpacked_bytes(stored: &[u8]) -> Option<usize> {
     let (_, mut at) = stored.split_first()?;
     get_varint(&mut at)
@@ -361,17 +361,17 @@ fn get_varint(at: &mut &[u8]) -> Option<usize> {
     None
 }
 
-/// Entries of a scan that are unpacked together.
+/// A group of scanned entries that the adapters decode together.
 #[derive(Default)]
 struct Page {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Total size of the values after unpacking, bytes.
+    /// Total size of the entries' values after decoding, bytes.
     bytes: usize,
     rows_max: usize,
 }
 
 impl Page {
-    /// Adds an entry. Returns false if the page is full afterwards.
+    /// Adds a scanned entry to the group that is decoded next. Returns false if the group is full afterwards.
     fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes = self.bytes.saturating_add(value.len().max(unpacked_bytes(value).unwrap_or(0)));
         self.entries.push((key.to_vec(), value.to_vec()));

@@ -1,4 +1,4 @@
-//! Compares a store with its shadow, one page of a table at a time.
+//! Compares the primary store with its shadow (a mirror on a second engine), one key range at a time.
 
 use bytes::Bytes;
 use mks_logic::port::{Read, StoreError, Table};
@@ -6,28 +6,28 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::ControlFlow;
 
-/// An entry that differs between the primary store and its shadow.
+/// An entry that differs between the primary store and its mirror on the shadow engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     pub table: Table,
-    /// The key as the engines store it.
+    /// The differing key, as the storage engines store it.
     pub key: Vec<u8>,
     pub kind: DifferenceKind,
 }
 
-/// How an entry differs between the primary store and its shadow.
+/// How an entry differs between the primary store and its mirror on the shadow engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DifferenceKind {
     /// Only the primary store has the key.
     Missing,
-    /// Only the shadow has the key.
+    /// Only the shadow (mirror) store has the key.
     Extra,
     /// Both stores have the key, with different values.
     Value,
 }
 
 impl DifferenceKind {
-    /// The description in human-readable and JSON output.
+    /// Describes the kind of difference, for human-readable and JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,12 +48,12 @@ impl fmt::Display for Difference {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cursor {
     table: usize,
-    /// The first key of the next page.
+    /// The key at which the scan continues.
     start: Vec<u8>,
 }
 
 impl Cursor {
-    /// The table of the next page, or `None` after the last table.
+    /// The table in which the scan continues, or `None` after the last table.
     pub(crate) fn table(&self) -> Option<Table> {
         Table::ALL.get(self.table).copied()
     }
@@ -79,7 +79,7 @@ impl Cursor {
 pub(crate) struct Page {
     pub(crate) entries: Vec<(Bytes, Bytes)>,
     pub(crate) bytes: u64,
-    /// The last key of a full page. `None` if the scan reached the end of the table.
+    /// The last key read, if the scan stopped at its size limit. `None` if the scan reached the end of the table.
     pub(crate) last: Option<Bytes>,
 }
 
@@ -101,25 +101,25 @@ pub(crate) fn page(from: &dyn Read, table: Table, start: &[u8], bytes_max: u64) 
     Ok(page)
 }
 
-/// Which of the two compared stores an error came from.
+/// Whether an error came from the primary store or from its mirror on the shadow engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Store,
     Shadow,
 }
 
-/// The result of comparing one page.
+/// The result of comparing one key range of the primary store with its mirror on the shadow engine.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
-    /// Number of keys that are in at least one of the two stores.
+    /// Number of distinct keys compared, including those that only one store has.
     pub(crate) entries: u64,
     pub(crate) differing: Vec<Difference>,
 }
 
-/// Compares about `bytes_max` of each store at `cursor`, and advances the cursor.
+/// Compares about `bytes_max` bytes of the primary store and its shadow (mirror) at `cursor`, and advances the cursor.
 ///
 /// # Errors
-/// Which side could not be read, and why.
+/// If a read fails. The error names the store that failed.
 pub(crate) fn compare(
     store: &dyn Read,
     shadow: &dyn Read,
@@ -130,7 +130,7 @@ pub(crate) fn compare(
     let Some(table) = cursor.table() else { return Ok(compared) };
     let ours = page(store, table, cursor.start(), bytes_max).map_err(|e| (Side::Store, e))?;
     let theirs = page(shadow, table, cursor.start(), bytes_max).map_err(|e| (Side::Shadow, e))?;
-    // Compare only up to the end of the shorter page. Beyond that key, one of the stores has not been read yet.
+    // The two reads may end at different keys. Compare only up to the lower one, as both stores were read that far.
     let last = ours.last.iter().chain(&theirs.last).min().cloned();
     let seen = |(key, _): &(Bytes, Bytes)| last.as_ref().is_none_or(|last| key <= last);
     let mut ours = ours.entries.into_iter().filter(seen).peekable();

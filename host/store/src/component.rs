@@ -28,7 +28,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Pause before the next maintenance call when the plugin has no work left (`SUMMARY_PERIOD`), and after an error (`RETRY`).
+/// Pause between calls of the plugin's maintenance function: when it has no work (`EVERY`), and after an error
+/// (`RETRY`).
 const MAINTAIN_EVERY: Duration = Duration::from_millis(100);
 const MAINTAIN_RETRY: Duration = Duration::from_secs(60);
 
@@ -44,7 +45,7 @@ pub(crate) struct Component {
 struct Shared {
     plugin: Mutex<Box<dyn PluginEngine>>,
     files: Arc<Directory>,
-    /// The record count and the pressure that the plugin last reported. `pressure` holds the bits of an `f64`.
+    /// The record count and the write backlog that the plugin last reported. `pressure` holds the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
     is_closed: Mutex<bool>,
@@ -125,14 +126,14 @@ fn run_maintenance(name: &str, shared: &Shared, space: &SpaceMonitor) -> Result<
 }
 
 impl Shared {
-    /// Makes a call that changes the plugin's state, and then refreshes the cached record count and pressure.
+    /// Makes a call that changes the plugin's state, and then refreshes the cached record count and write backlog.
     fn mutate<T>(&self, call: impl FnOnce(&mut dyn PluginEngine) -> Result<T, StoreError>) -> Result<T, StoreError> {
         let mut plugin = lock(&self.plugin);
         let answer = call(&mut **plugin);
         if matches!(answer, Err(StoreError::Fatal(_))) {
             return answer;
         }
-        // Refresh after an error too, because a failed call may have lowered the pressure.
+        // Refresh the statistics after an error too, because a failed call may have reduced the write backlog.
         let (records, pressure) = plugin.stats()?;
         self.records.store(records, Ordering::Relaxed);
         self.pressure.store(pressure.to_bits(), Ordering::Relaxed);
@@ -168,7 +169,7 @@ impl Read for View<'_> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
         let (number, mut start) = (self.number.clone()?, start.to_vec());
         loop {
-            // The plugin is locked only to fetch a page, so the visitor does not block other calls.
+            // The plugin is locked only while entries are fetched, so the scan's callback does not block other calls.
             let Page { rows, is_last } = lock(&self.shared.plugin).page(number, table, &start, end)?;
             for (key, value) in rows.names().zip(rows.iter()) {
                 if visit(key, value).is_break() {

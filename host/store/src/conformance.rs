@@ -17,7 +17,7 @@ use std::thread;
 /// Number of random operation sequences that each store is tested with.
 const HISTORIES: u32 = 24;
 
-/// Size of a value that is large enough for key-value separation.
+/// Size of a value that is large enough for an engine to store it in a blob file, outside the LSM tree.
 const LARGE_BYTES: usize = 6_000;
 
 /// The contents of a store: the value for each table and key.

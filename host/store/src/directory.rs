@@ -29,7 +29,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Prefix of the engine name in the marker file if the engine is a plugin.
+/// Marks an engine as a plugin, as a prefix of its name in the file that records which engine wrote a store.
 const COMPONENT: &str = "component ";
 
 /// Free space that a store must leave on the disk, bytes: `reserve_bytes`, or more if fjall's compactions need more.
@@ -110,7 +110,7 @@ impl StoreDirectory<'_> {
         }
     }
 
-    /// Opens the engine in the subdirectory `store`. Fails if its beacons show that the disk has lost synced data.
+    /// Opens the storage engine in `store_path`. Fails if the disk has lost synced writes.
     pub(crate) fn start(
         &self,
         store_path: &Path,
@@ -202,7 +202,7 @@ impl Marker {
             (Some(engine), Some(memtable_bytes))
                 if found == FORMAT_COMPONENT || ((found == FORMAT_ADAPTED) != forms.is_empty() && found > 0) =>
             {
-                // The memory engine never creates a directory, so no valid marker names it.
+                // The in-memory engine never writes files, so a directory that claims to be its store is invalid.
                 let known = match engine.strip_prefix(COMPONENT).filter(|_| found == FORMAT_COMPONENT) {
                     Some(name) => Engine::component(name).ok(),
                     None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),

@@ -11,18 +11,18 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Longest value, bytes.
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
 
-/// Exclusive upper bound of callers' keys. Keys from here on are reserved for the store, which keeps its beacons there.
+/// Exclusive upper bound of callers' keys. The store reserves higher keys for its markers that detect lost writes.
 pub const KEYS_END: &[u8] = &[0xff; 16];
 
 /// Overhead counted for each change in addition to its key and value, bytes. It lets a flood of deletes be throttled.
 const CHANGE_BYTES: usize = 64;
 
-/// A bulk copy pauses while the [`Engine::pressure`] of its target is above this value.
+/// A bulk copy pauses while the write backlog ([`Engine::pressure`]) of the target engine is above this value.
 const PRESSURE_MAX: f64 = 0.5;
 
 /// How long a bulk copy waits for a stalled engine before it fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How often a waiting bulk copy polls the pressure of the engine.
+/// How often a paused bulk copy checks the engine's write backlog.
 const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// Whether an engine creates its files or opens existing ones.
@@ -39,7 +39,7 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// The engine's name, as in [`crate::Engine::name`].
     fn name(&self) -> &'static str;
 
-    /// Applies `batch` atomically and passes it to the operating system, without an fsync. The guard serializes calls.
+    /// Applies `batch` atomically and passes it to the operating system, without an fsync. Calls never overlap.
     ///
     /// # Errors
     /// [`StoreError::Fatal`] if the engine's state is unknown after the failure. After any other error, nothing was
@@ -66,14 +66,14 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// How close the engine is to a write stall: 0 means no backlog, and at 1 writers must wait.
     fn pressure(&self) -> f64;
 
-    /// Keys in the records table, estimated.
+    /// Estimates the number of keys in the table that holds user records.
     fn records_estimate(&self) -> u64;
 
-    /// Bytes on disk.
     fn disk_bytes(&self) -> u64;
 }
 
-/// Blocks until the engine's write backlog is small. Migrations and the shadow use this, as no guard throttles them.
+/// Blocks until the engine's write backlog is small. This throttles migrations and the shadow (mirror) engine, which
+/// bypass the normal write path.
 ///
 /// # Errors
 /// [`StoreError::Io`] if the backlog stays high for [`STALL_MAX`].

@@ -33,9 +33,9 @@ pub enum OpenError {
         directory.display())]
     WrongEngine {
         directory: PathBuf,
-        /// The engine and adapters that wrote the directory.
+        /// The storage engine and adapters that wrote the existing data.
         found: Stack,
-        /// The configured engine and adapters.
+        /// The storage engine and adapters that the configuration asks for.
         asked: Stack,
     },
     /// The directory was written through an adapter whose format no configured adapter can read.
@@ -45,9 +45,9 @@ pub enum OpenError {
         directory.display())]
     NoReader {
         directory: PathBuf,
-        /// The engine and adapters that wrote the directory.
+        /// The storage engine and adapters that wrote the existing data.
         found: Stack,
-        /// The configured engine and adapters.
+        /// The storage engine and adapters that the configuration asks for.
         asked: Stack,
         /// The value format that no configured adapter reads.
         form: String,
@@ -58,25 +58,25 @@ pub enum OpenError {
         directory.display())]
     NoSpaceToSwap {
         directory: PathBuf,
-        /// The engine and adapters that wrote the directory.
+        /// The storage engine and adapters that wrote the existing data.
         found: Stack,
-        /// The configured engine and adapters.
+        /// The storage engine and adapters that the configuration asks for.
         asked: Stack,
         /// Size of the existing store on disk, bytes.
         needed: u64,
-        /// Bytes that must remain free after the copy.
+        /// Bytes that must remain free on the disk after the store is copied.
         reserve: u64,
         /// Free space on the disk, bytes.
         free: u64,
     },
-    /// The copy to another engine was interrupted.
+    /// The migration of the store to another engine was interrupted.
     #[error("the copy of {} from {found} to {asked} was interrupted; {found} still has all data",
         directory.display())]
     SwapStopped {
         directory: PathBuf,
-        /// The engine and adapters that wrote the directory.
+        /// The storage engine and adapters that wrote the existing data.
         found: Stack,
-        /// The configured engine and adapters.
+        /// The storage engine and adapters that the configuration asks for.
         asked: Stack,
     },
     /// The directory was written by a newer release.
@@ -84,19 +84,19 @@ pub enum OpenError {
         directory.display())]
     FutureFormat {
         directory: PathBuf,
-        /// The format version in the directory's marker file.
+        /// The format version that the store's directory was written in.
         found: u32,
     },
     /// Files are missing, truncated or corrupt.
     #[error("{} is damaged: {why}. Replace this node with a new one: it gets the data from the other owners",
         directory.display())]
     Corrupt { directory: PathBuf, why: String },
-    /// The directory contains no shadow store.
+    /// The directory contains no shadow store (a mirror of the data on a second engine).
     #[error("{} has no shadow engine. Name one in storage.shadow, start the node, and stop it when `mks status` says \
         that the shadow follows",
         directory.display())]
     NoShadow { directory: PathBuf },
-    /// The shadow store lacks batches of the primary store, so a comparison would be meaningless.
+    /// The shadow (mirror) store has missed writes of the primary store, so a comparison would be meaningless.
     #[error("the shadow engine in {} lacks some of the store's data: it was not filled yet, had stopped, or the node \
         was killed. Start the node with storage.shadow, and stop it when `mks status` says that the shadow follows",
         directory.display())]

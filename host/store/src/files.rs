@@ -62,7 +62,6 @@ pub(crate) struct Lock {
     _file: File,
 }
 
-/// The result of [`Lock::take`].
 #[derive(Debug)]
 pub(crate) enum LockOutcome {
     Acquired(Lock),

@@ -62,8 +62,8 @@ const FILES_MAX: usize = 512;
 /// Upper limit of the target size of a table file (SSTable), bytes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// Table files that compactions may write before their inputs are deleted. Three compactions run at once: the one from
-/// level 0 writes about 6 files, and two on lower levels about 9 each.
+/// Number of SSTables that compactions may write before their inputs are deleted. Three compactions run at once: the
+/// one from level 0 writes about 6 files, and two on deeper levels about 9 each.
 const COMPACTED_TABLES: u64 = 24;
 
 /// Flush backlog, in memtables, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself blocks
@@ -227,8 +227,8 @@ impl Fjall {
     }
 }
 
-/// Target size of a table file (SSTable), bytes. Level 1 holds 4 such files, as much as a compaction of level 0 brings.
-/// So that compaction writes each byte about twice.
+/// Target size of an SSTable, bytes. Level 1 holds 4 such files, which is the amount that one compaction of level 0
+/// adds. So a compaction of level 0 writes each byte about twice.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
@@ -264,7 +264,7 @@ fn span<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>
 
 fn io_error(e: &std::io::Error) -> StoreError {
     match e.kind() {
-        // A corrupt offset that no file can have causes `InvalidInput`.
+        // Corruption can yield an impossibly large file offset, which the operating system reports as `InvalidInput`.
         ErrorKind::UnexpectedEof | ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::NotFound => {
             StoreError::Corrupt(e.to_string())
         }

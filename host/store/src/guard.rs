@@ -1,4 +1,4 @@
-//! Wraps a storage engine with group commit, write throttling, free-space checks, beacons and fail-stop error handling.
+//! Wraps a storage engine with group commit, throttling, free-space checks, detection of lost writes, and fail-stop.
 
 use crate::beacons::{BEACON_EVERY, Beacons};
 use crate::engine::{Engine, KEYS_END, batch_bytes};
@@ -21,10 +21,10 @@ const WRITE_SLOW: Duration = Duration::from_millis(2);
 /// How long a writer waits for a stalled engine before the write fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// How often a blocked writer polls the pressure of the engine.
+/// How often a blocked writer checks the engine's write backlog.
 const STALL_POLL: Duration = Duration::from_millis(2);
 
-/// The parts of the guard that only a persistent engine needs.
+/// The state that only an engine on disk needs: detection of lost writes, free-space checks and the directory lock.
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub(crate) beacons: Beacons,
@@ -38,7 +38,8 @@ pub(crate) struct Guard {
     // Fields drop in order: the engine must close its files before `disk` releases the directory lock.
     engine: Arc<dyn Engine>,
     disk: Option<Disk>,
-    /// [`Guard::drop`] stops the shadow, whose thread holds the only other references to `engine` and `write_lock`.
+    /// The mirror engine, if any. Stopped on drop, as its thread holds the only other references to `engine` and
+    /// `write_lock`.
     shadow: Option<Shadow>,
     health: Health,
     write_lock: Arc<Mutex<WriterState>>,
@@ -162,8 +163,8 @@ impl Guard {
         Ok(self.written.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// Writes a batch to the engine, and then queues it for the shadow. The caller holds the write lock, so both
-    /// engines get batches in the same order.
+    /// Writes a batch to the primary engine, and then queues it for the shadow (mirror) engine. The caller holds the
+    /// write lock, so both engines get batches in the same order.
     fn write_both(&self, batch: Batch, bytes: u64) -> Result<(), StoreError> {
         let Some(shadow) = self.shadow.as_ref().filter(|shadow| shadow.is_active()) else {
             return self.engine.write(batch);
@@ -221,7 +222,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Writes a final beacon and syncs the store, unless nothing was written since it was opened.
+    /// Syncs the store with a final marker for detecting lost writes. Does nothing if the store was not written to.
     fn close(&self) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let batches = self.written.load(Ordering::Acquire);

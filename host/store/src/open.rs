@@ -78,7 +78,7 @@ fn check(options: &Options) -> Result<(), OpenError> {
     if options.has(options.engine) { Ok(()) } else { Err(missing_engine(&options.directory, options.engine)) }
 }
 
-/// An opened engine that is not wrapped in a guard yet.
+/// An opened storage engine, before it is wrapped with group commit, throttling and error handling.
 struct Ready {
     engine: Box<dyn Native>,
     beacons: Beacons,

@@ -30,7 +30,7 @@ pub const BUILT: &[Engine] = &[
 ];
 
 impl Engine {
-    /// The engine's name in the configuration, in the marker file and in metrics.
+    /// The engine's name in the configuration, on disk and in metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -46,7 +46,8 @@ impl Engine {
     /// # Errors
     /// If `name` is the name of a native engine.
     pub fn component(name: &str) -> Result<Self, String> {
-        /// Interned names, which are never freed. Only engines that a configuration or a marker file names are added.
+        /// Interned names of plugin engines. They are never freed, but only a configuration or an existing store adds
+        /// one.
         static NAMES: Mutex<Vec<&&str>> = Mutex::new(Vec::new());
         if name.parse::<Self>().is_ok() {
             return Err(format!("{name} is a native storage engine; a component can't have the same name"));
@@ -142,8 +143,8 @@ pub struct Options {
     /// fjall raises the reserve to what its compactions may need: 48 times `memtable_bytes`, at most 1.5 GiB. 0
     /// disables the reserve for all engines, and is meant for tests.
     pub reserve_bytes: u64,
-    /// A shadow engine, which receives every batch and is compared with the primary engine. With `None`, the files of
-    /// an earlier shadow are deleted. Ignored by [`Engine::Memory`].
+    /// A second (shadow) engine, which mirrors every write and is compared with the primary engine. With `None`, the
+    /// files of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
     pub shadow: Option<Box<ShadowOptions>>,
     /// The available plugin engines. A plugin has its own options, and ignores the cache and memtable sizes in
     /// [`Options`].
@@ -158,12 +159,12 @@ pub struct ShadowOptions {
     /// `directory`, `reserve_bytes` and `shadow` are ignored. The shadow is stored inside the primary store's
     /// directory, and keeps twice the primary's reserve free.
     pub engine: Options,
-    /// Limit of the queue of batches for the shadow, bytes. An overflow stops the shadow. An empty queue accepts any
-    /// batch.
+    /// Limit on the writes queued for the shadow (mirror) engine, bytes. An overflow stops that engine. An empty queue
+    /// accepts a batch of any size.
     pub queue_bytes_max: u64,
     /// Rate limit of the backfill, which copies the primary store's existing data to the shadow.
     pub fill_bytes_per_second: u64,
-    /// Pause between the comparisons of two pages. The comparisons cycle through all tables.
+    /// Pause after each key range that is compared between the primary and shadow engines. All tables take turns.
     pub compare_every: Duration,
 }
 

@@ -109,7 +109,7 @@ impl Rocks {
 
 fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     // A WAL that is truncated between two records looks complete, and the next WAL would be replayed after the gap.
-    // With this option, each WAL records where its predecessor ended.
+    // With `track_and_verify_wals`, each WAL records where its predecessor ended.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("track_and_verify_wals=true")
         .expect("RocksDB has had this option since 9.11");
@@ -118,7 +118,7 @@ fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     database.set_max_background_jobs(i32::try_from(options.workers.max(2)).unwrap_or(i32::MAX));
     database.set_max_open_files(FILES_MAX);
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
-    // Replay up to the first invalid record. The beacon check then distinguishes a torn write from corruption.
+    // Replay the WAL up to the first invalid record. The store's own startup check detects if synced writes were lost.
     database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     // Detect a WAL file that is missing entirely, which leaves no invalid record.
     database.set_track_and_verify_wals_in_manifest(true);

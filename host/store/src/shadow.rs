@@ -33,34 +33,35 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// Name of the mark file, which shows that the shadow was in sync with the primary store at the last shutdown.
+/// Name of the file that shows that the shadow (mirror) engine was in sync with the primary at the last shutdown.
 const MARK: &str = "even";
 
-/// How long a closing store waits for the shadow to drain its queue.
+/// How long a closing store waits for the shadow (mirror) engine to apply its queued writes.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How long the shadow's thread sleeps on an empty queue before it blocks on the condition variable. This spares most
-/// writers the cost of a wake-up.
+/// How long the shadow engine's thread sleeps on an empty queue before it blocks on the condition variable. This spares
+/// most writers the cost of waking the thread.
 const IDLE_SLEEP: Duration = Duration::from_millis(2);
 
-/// Maximum number of differences that the statistics list. Further differences are only counted.
+/// Maximum number of differences between the primary and shadow engines that are listed. The rest are only counted.
 const SAMPLES_MAX: usize = 5;
 
-/// What the shadow's thread needs to open the shadow engine.
+/// What a background thread needs to open the shadow engine, which mirrors the primary store.
 pub(crate) struct ShadowSetup {
     directory: PathBuf,
     options: ShadowOptions,
     adapters: Adapters,
-    /// Bytes that the shadow leaves free on the disk. This is twice the primary's reserve, so the shadow stops well
-    /// before clients get `Full`.
+    /// Bytes that the shadow (mirror) engine leaves free on the disk. This is twice the primary's reserve, so the
+    /// shadow stops well before client writes fail for lack of space.
     reserve_bytes: u64,
-    /// Whether the shadow has the same data as the primary store, and so needs no backfill.
+    /// Whether the shadow (mirror) engine has the same data as the primary store, and so needs no backfill.
     in_sync: bool,
 }
 
-/// Determines whether an existing shadow is in sync. Must run before the primary store's first write.
+/// Determines whether an existing shadow (mirror) store is in sync. Must run before the primary's first write.
 ///
-/// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the primary's reserve, bytes.
+/// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the disk space that the primary
+/// keeps free, bytes.
 pub(crate) fn prepare(
     home: &StoreDirectory<'_>,
     asked: Requested<'_>,
@@ -91,8 +92,8 @@ pub(crate) fn prepare(
     }))
 }
 
-/// Reads the mark: the primary's beacon number at which the shadow was in sync. Returns `None` if there is no valid
-/// mark.
+/// Returns the primary's write position (beacon number) at which the shadow engine was in sync at shutdown. Returns
+/// `None` if the file that records this position is missing or invalid.
 pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {
         Ok(text) => Ok(text.parse().ok()),
@@ -101,7 +102,7 @@ pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> 
     }
 }
 
-/// Reads the mark and removes it durably, because the primary store and the shadow may diverge from here on.
+/// Reads and durably deletes the file that declares the shadow engine in sync, as the next write may make it false.
 pub(crate) fn take_mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     let mark = mark(home)?;
     let taken = match fs::remove_file(home.shadow().join(MARK)) {
@@ -119,14 +120,14 @@ fn write_mark(directory: &Path, beacon: u64) -> io::Result<()> {
     files::sync_directory(directory)
 }
 
-/// The primary store's handle to the shadow's thread and queue.
+/// The primary store's handle to the thread and queue that mirror its writes to the shadow engine.
 pub(crate) struct Shadow {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Shadow {
-    /// Starts the shadow's thread. `write_lock` orders its snapshots of `store` with the queued batches.
+    /// Starts the thread that mirrors writes. It takes `write_lock` to order snapshots of `store` with queued batches.
     pub(crate) fn start(setup: ShadowSetup, store: Arc<dyn Engine>, write_lock: Arc<Mutex<WriterState>>) -> Self {
         let shared = Arc::new(Shared::new(setup.options.engine.engine.name(), setup.options.queue_bytes_max));
         let thread = thread::Builder::new().name("shadow".into()).spawn({
@@ -138,12 +139,13 @@ impl Shadow {
         Self { shared, thread: thread.ok() }
     }
 
-    /// Whether the shadow still accepts batches.
+    /// Whether the shadow (mirror) engine still accepts writes.
     pub(crate) fn is_active(&self) -> bool {
         self.shared.is_active.load(Ordering::Relaxed)
     }
 
-    /// Queues a batch that the primary engine has written in `write_time`. The caller holds the write lock.
+    /// Queues a batch for the shadow engine. `write_time` is how long the primary took. The caller holds the write
+    /// lock.
     pub(crate) fn offer(&self, batch: Batch, bytes: u64, write_time: Duration) {
         let shared = &*self.shared;
         let mut queue = lock(&shared.queue);
@@ -164,8 +166,8 @@ impl Shadow {
         }
     }
 
-    /// Lets the shadow drain its queue, and joins its thread. `beacon` is set after a clean close of the primary store;
-    /// a shadow that is in sync then writes it to the mark.
+    /// Lets the shadow engine apply its queued writes, and joins its thread. `beacon` is the primary's final write
+    /// position, set only after a clean close. A shadow that is in sync saves this position for the next start.
     pub(crate) fn close(self, beacon: Option<u64>) {
         lock(&self.shared.queue).closing = Some(Closing { beacon, until: Instant::now() + DRAIN_MAX });
         self.shared.more.notify_one();
@@ -184,7 +186,7 @@ impl Shadow {
     }
 }
 
-/// The batches that the shadow has not applied yet, and the state that writers update with them.
+/// The write batches that the shadow (mirror) engine has not applied yet, and their counters.
 #[derive(Default)]
 struct Queue {
     batches: VecDeque<(Batch, u64)>,
@@ -195,16 +197,16 @@ struct Queue {
     closing: Option<Closing>,
 }
 
-/// The request to shut the shadow down, after the primary store has closed.
+/// The request to shut the shadow (mirror) engine down, after the primary store has closed.
 #[derive(Clone, Copy)]
 struct Closing {
-    /// The primary's last beacon, if it closed cleanly.
+    /// The primary store's final write position (beacon number), if it closed cleanly.
     beacon: Option<u64>,
-    /// Deadline for draining the queue.
+    /// The deadline for the shadow engine to apply its queued writes.
     until: Instant,
 }
 
-/// State shared by the primary's writers and the shadow's thread. None of its locks is held during a call to an engine.
+/// State shared by writers and the thread that mirrors their writes. No lock in it is held during a call to an engine.
 struct Shared {
     queue_bytes_max: u64,
     queue: Mutex<Queue>,
@@ -213,12 +215,12 @@ struct Shared {
     stats: Mutex<ShadowStats>,
 }
 
-/// What the shadow's thread does next.
+/// The next step of the thread that mirrors writes to the shadow engine.
 enum Next {
     Apply(Batch, u64),
-    /// The queue is empty, and the next backfill or comparison step is due.
+    /// No writes are queued, and it is time to backfill or compare the next key range.
     Due,
-    /// The primary store is closed, and the queue is empty.
+    /// The primary store is closed, and no writes are left to mirror.
     Close(Option<u64>),
     Ended,
 }
@@ -234,7 +236,7 @@ impl Shared {
         }
     }
 
-    /// Stops the shadow until the next start.
+    /// Stops mirroring writes to the shadow engine until the node restarts.
     fn stop(&self, state: ShadowState, reason: &str) {
         if !self.is_active.swap(false, Ordering::Relaxed) {
             return;
@@ -291,12 +293,12 @@ impl Shared {
         lock(&self.queue).closing.is_some()
     }
 
-    /// Whether the queue is more than a quarter full. The shadow's thread then postpones backfill and comparisons.
+    /// Whether the queue of writes to mirror is over a quarter full. Backfill and comparisons are then postponed.
     fn is_backlogged(&self) -> bool {
         lock(&self.queue).bytes > self.queue_bytes_max / 4
     }
 
-    /// Sets the shadow's state, unless the shadow has already stopped.
+    /// Sets the reported state of the shadow (mirror) engine, unless that engine has already stopped.
     fn set_state(&self, state: ShadowState) {
         let mut stats = lock(&self.stats);
         if !stats.state.has_ended() {

@@ -12,16 +12,17 @@ const CHECK_EVERY_BYTES: u64 = 1 << 20;
 /// Free space is also checked when the last check is this old, because other programs write to the disk too.
 const CHECK_EVERY_MS: u64 = 250;
 
-/// The class of a write, which decides how much of the disk reserve the write may use.
+/// The priority of a write on a nearly full disk. It decides how much of the reserved free space the write may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SpaceClass {
-    /// The epoch log and the node's own metadata, which are small and needed to start. They may use all but 1/64 of the
-    /// reserve. That rest prevents a partial write, after which the engine would accept no further writes.
+    /// Writes to the Raft log and the node's metadata, which are small and needed to start. They may use all but 1/64
+    /// of the reserved disk space. The last 1/64 prevents a partial write, which would make the engine reject all
+    /// writes.
     Essential,
     /// Writes that are needed to free space, such as dropping a moved partition or purging tombstones. They may use
-    /// half of the reserve.
+    /// half of the reserved disk space.
     Cleanup,
-    /// Records and hints. They may not use the reserve.
+    /// Writes of records and hints. They may not use the reserved disk space.
     Data,
 }
 
@@ -34,7 +35,7 @@ pub(crate) struct SpaceMonitor {
     checked_ms: AtomicU64,
     /// Bytes of batches since the last check of free space.
     unchecked_bytes: AtomicU64,
-    /// Whether free space was below the reserve at the last check.
+    /// Whether free disk space was below the reserved amount at the last check.
     short: AtomicBool,
 }
 
@@ -77,25 +78,25 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // The threshold is well below the limit of cleanup writes, because free space may reach that limit before
-            // the engine has reclaimed any.
+            // Deletes may use half of the reserve before the engine reclaims any space. So the disk counts as exhausted
+            // only well below that.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,
         }
     }
 
-    /// The free space and the reserve, or `None` if the free space can't be read.
+    /// Returns the free disk space and the amount that must stay free, or `None` if the free space can't be read.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
         self.free().ok().map(|free_bytes| DiskSpace { free_bytes, reserve_bytes: self.reserve })
     }
 
-    /// Whether free space is below the reserve right now. Returns false if the free space can't be read.
+    /// Whether free disk space is below the reserved amount right now. Returns false if it can't be read.
     pub(crate) fn is_below_reserve(&self) -> bool {
         self.free().is_ok_and(|free| free < self.reserve)
     }
 
-    /// Whether free space was below the reserve at the last check by [`Self::admit`].
+    /// Whether free disk space was below the reserved amount at the last check by [`Self::admit`].
     pub(crate) fn was_below_reserve(&self) -> bool {
         self.short.load(Ordering::Relaxed)
     }

@@ -25,7 +25,7 @@ pub struct Adapters {
 }
 
 impl Adapters {
-    /// The stack that consists of the active adapters and `engine`.
+    /// Describes a store that is written with `engine` and the active adapters.
     #[must_use]
     pub fn stack(&self, engine: Engine) -> Stack {
         Stack { engine, forms: self.chain.iter().map(|adapter| adapter.form().to_owned()).collect() }
@@ -43,7 +43,7 @@ impl fmt::Debug for Adapters {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stack {
     pub engine: Engine,
-    /// The [`Adapt::form`] of each adapter, in the order in which a write passes them.
+    /// The name of each adapter's value format ([`Adapt::form`]), in the order in which a write passes the adapters.
     pub forms: Box<[String]>,
 }
 

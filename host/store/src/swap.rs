@@ -30,7 +30,7 @@ use std::fs;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Size of one batch of the copy, bytes. Progress is reported after each batch.
+/// Bytes that a migration copies in one batch. Progress is reported after each batch.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Progress of a migration to another engine or adapter chain.
@@ -40,7 +40,7 @@ pub struct SwapProgress {
     pub to: Stack,
     /// False while the data is copied, and true while the copy is read back for verification.
     pub checking: bool,
-    /// Entries of all tables that the current phase has copied or verified.
+    /// Number of entries that the migration has copied so far, or verified if it is in its verification phase.
     pub entries: u64,
     /// The old engine's estimate of its number of records.
     pub records_estimate: u64,
@@ -59,18 +59,18 @@ pub struct Migrated {
     pub bytes_after: u64,
 }
 
-/// The entry count and digest of a table. The digest covers unpacked values, so it does not depend on the adapters.
+/// The entry count and digest of a table. The digest covers decoded values, so it does not depend on the adapters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableDigest {
     pub table: Table,
-    /// Number of keys, including the table's beacon.
+    /// Number of keys in the table, including the store's own marker that detects lost writes.
     pub entries: u64,
     /// A hash over all keys and values, in key order.
     pub digest: u64,
 }
 
-/// Recovers from a crash during the swap of the directories. Only renames are needed: the old store becomes `live` if
-/// it matches `asked`, and otherwise the new store does.
+/// Recovers from a crash while a migration was renaming directories. The old store becomes `live/` if it matches the
+/// configured engine and adapters (`asked`). Otherwise the new store does.
 pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.exists(&replaced)? {
@@ -79,7 +79,7 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
-        // If `live` and `replaced` both exist, `building` can only be a copy that was never activated.
+        // If `live/` and `replaced/` both exist, `building/` can only hold a migrated copy that was never used.
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -90,14 +90,14 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     }
 }
 
-/// Called when the current store does not open: logs that the store which it replaced is still there.
+/// Logs that the store from before a migration still exists. Called when the migrated store fails to open.
 pub(crate) fn log_replaced_store(home: &StoreDirectory<'_>) {
     if let Ok(Marker { stack, .. }) = Marker::read(home, &home.replaced()) {
         tracing::error!("the previous store, of {stack}, is still complete; set storage.adapter back to use it");
     }
 }
 
-/// Deletes `building` and `replaced`. Call this only after the store in `live` has opened.
+/// Deletes what a migration left in `building/` and `replaced/`. Call this only after the current store has opened.
 pub(crate) fn remove_old_stores(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
     remove_building(home)?;
     if home.exists(&home.replaced())? {
@@ -140,7 +140,8 @@ pub(crate) fn swap(
     // Free the space of a copy that an earlier attempt left behind.
     remove_building(home)?;
     let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
-    // The live store has opened, so its predecessor can be deleted. That frees the name `replaced` for this swap.
+    // The current store has opened, so delete any store left by an earlier migration. This one needs its directory
+    // name.
     remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve);
@@ -166,7 +167,7 @@ pub(crate) fn swap(
     Ok(Migrated { from: found, to, tables, bytes_before: needed, bytes_after })
 }
 
-/// Builds the chain that reads the existing store, from the configured and the previous adapters.
+/// Selects the adapters that can decode the existing store, from the configured and the previous adapters.
 fn chain_of(home: &StoreDirectory<'_>, found: &Stack, asked: Requested<'_>) -> Result<Chain, OpenError> {
     let known = || asked.adapters.chain.iter().chain(&asked.adapters.earlier);
     let reader = |form: &String| {
@@ -299,7 +300,7 @@ fn check(
     Ok(())
 }
 
-/// Passes all entries of `table`, including its beacon, to `take` in batches, each with its size in bytes.
+/// Reads all entries of `table`, internal ones included, and passes them to `take` in batches with their byte size.
 fn in_batches(
     home: &StoreDirectory<'_>,
     from: &dyn Read,

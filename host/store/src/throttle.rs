@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-/// Delay per byte at full pressure. It equals 2 MB/s, about the lowest flush rate of a working disk.
+/// Delay per written byte when the engine is about to stall. It equals 2 MB/s, about the flush rate of the slowest
+/// disk.
 const NANOS_PER_BYTE_AT_FULL: f64 = 500.0;
 
 /// Longest delay of one batch before the backlog is checked again.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Shorter delays are accumulated, because `sleep` is not precise enough for them.
+/// Write delays below this duration are accumulated, because `sleep` is not precise enough for them.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 
 /// Computes the delay of each write, and accumulates delays that are too short to sleep.
@@ -18,7 +19,8 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Returns how long the writer of `bytes` must wait at `pressure` (0 to 1). The result is nearly always zero.
+    /// Returns how long the writer of `bytes` must wait. The result is nearly always zero. `pressure` is the engine's
+    /// write backlog, from 0 (none) to 1 (stalled).
     ///
     /// The delay grows with the square of the pressure, so a small backlog costs almost nothing. For any disk speed,
     /// there is a pressure at which the write rate equals the flush rate.

@@ -1,5 +1,5 @@
-//! Offline operations on a store and its shadow: a full comparison, and the promotion of the shadow to the primary
-//! store.
+//! Offline operations on a store and its shadow (a mirror on a second engine): a full comparison, and the promotion of
+//! the shadow to the primary store.
 
 use crate::compare::{Cursor, Difference, Side, compare};
 use crate::directory::{Marker, StoreDirectory};
@@ -12,36 +12,36 @@ use crate::{shadow, swap};
 use mks_logic::port::Table;
 use std::fs;
 
-/// Bytes that are read from each store per page. Progress is reported after each page.
+/// Bytes that one step of the comparison reads from each store. Progress is reported after each step.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Maximum number of differences that the result lists. Further differences are only counted.
+/// Maximum number of differing keys that a comparison lists. Further differences are only counted.
 const SAMPLES_MAX: usize = 20;
 
-/// The result of comparing a store with its shadow. Progress callbacks get the partial result.
+/// The result of comparing a store with its mirror on the shadow engine. Progress callbacks get the partial result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
     /// The engine and adapters of the primary store.
     pub store: Stack,
-    /// The engine and adapters of the shadow.
+    /// The engine and adapters of the shadow (mirror) store.
     pub shadow: Stack,
-    /// The counts of each table that was compared.
+    /// The numbers of compared and of differing keys, for each table.
     pub tables: Vec<TableCompared>,
-    /// The first differences.
+    /// The first few entries that differ between the primary and shadow stores.
     pub samples: Vec<Difference>,
     /// The primary engine's estimate of its number of records.
     pub records_estimate: u64,
     /// Size of the primary store on disk.
     pub store_bytes: u64,
-    /// Size of the shadow on disk.
+    /// Size of the shadow (mirror) store on disk.
     pub shadow_bytes: u64,
 }
 
-/// The result of comparing one table of a store with its shadow.
+/// The result of comparing one table of a store with its mirror on the shadow engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableCompared {
     pub table: Table,
-    /// Number of keys that are in at least one of the two stores.
+    /// Number of distinct keys compared, including those that only one store has.
     pub entries: u64,
     /// Number of keys that are missing in one store or have different values.
     pub differing: u64,
@@ -92,7 +92,7 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     let directory = home.shadow();
     let shadow_home = StoreDirectory { directory: &directory };
     shadow::take_mark(&home)?;
-    // The remaining renames are those of a migration, so the crash recovery in `swap` covers them.
+    // Promote the shadow store with the same renames as an engine migration, so that its crash recovery applies.
     swap::remove_old_stores(&home)?;
     home.rename(&shadow_home.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;
@@ -102,7 +102,7 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     Ok(verified)
 }
 
-/// Opens the live store in `home`. Returns its engine, its stack and the number of its last beacon.
+/// Opens the current store in `home`. Returns the engine, how the store was written, and its write position (beacon).
 fn start(home: &StoreDirectory<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
     let marker = Marker::read(home, &home.live())?;
     if !options.has(marker.stack.engine) {

@@ -7,6 +7,6 @@ use std::time::Instant;
 #[derive(Debug)]
 pub(crate) struct WriterState {
     pub(crate) throttle: Throttle,
-    /// When the last beacon was added to a batch.
+    /// When the store last wrote a beacon, the periodic marker record that detects lost writes.
     pub(crate) last_beacon: Instant,
 }

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// Longest name, bytes.
+/// Maximum length of a file name that a plugin may use, bytes.
 const NAME_BYTES_MAX: usize = 64;
-/// Files that a directory may have.
+/// Maximum number of files in a plugin's directory.
 const FILES_MAX: usize = 16 << 10;
 /// Maximum number of cached file descriptors. The least recently used file is closed, and reopened on demand.
 const OPEN_MAX: usize = 256;
@@ -22,14 +22,14 @@ const OPEN_MAX: usize = 256;
 pub(crate) struct Directory {
     directory: File,
     state: Mutex<State>,
-    /// Held during every fsync. A caller that finds no dirty files must still wait for a running fsync of those files.
+    /// Held during every fsync, so that a caller who finds no dirty files still waits for an fsync in progress.
     syncing: Mutex<()>,
 }
 
 #[derive(Default)]
 struct State {
     open: BTreeMap<String, Used>,
-    /// Counts file accesses. It is the clock for the LRU eviction from `open`.
+    /// Counts file accesses, as the clock for LRU eviction of open files.
     uses: u64,
     /// Files that were written since their last fsync.
     unsynced: Vec<Arc<Opened>>,
@@ -186,8 +186,8 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // The write may be partial. Record the real length first: if this truncation fails, the plugin's own `cut`
-            // must not be skipped.
+            // A failed write may leave some bytes, which are truncated here. Record the real file length first, so that
+            // if this truncation fails, a later one by the plugin is not skipped as unnecessary.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
@@ -232,8 +232,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // The plugin is blocked in this call, so the file is clean. A stale reference would keep a deleted file's space
-        // allocated.
+        // The plugin can't write during this call, so the file can leave the dirty list. A stale entry there would keep
+        // the file's space allocated after its deletion.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }

@@ -15,9 +15,10 @@ const RUNS: usize = 4;
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
-/// Runs until the sender of `stopped` is dropped, or a compaction fails.
+/// Runs overdue compactions until the sender of `stopped` is dropped, or a compaction fails.
 ///
-/// A failed compaction is fatal, because fjall's file `current` may then name a version that the next flush overwrites.
+/// A failed compaction is fatal, because fjall's file `current` may then point to a manifest that the next flush
+/// overwrites.
 pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) -> Result<(), StoreError> {
     let mut period = IDLE_PERIOD;
     while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
@@ -33,7 +34,7 @@ pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receive
 
 /// Runs one compaction of `keyspace` in the same way as a worker of fjall.
 fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
-    // Fails if a worker of fjall has failed.
+    // This call returns an error if one of fjall's background threads has failed.
     database.persist(PersistMode::Buffer).map_err(|error| read_error(&error))?;
     let strategy = keyspace.config.compaction_strategy.clone();
     let gc_seqno = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();

@@ -26,8 +26,8 @@ const UNSYNCED_MAX: u64 = 2 << 20;
 /// Syncs fjall's newest journal without taking fjall's journal lock.
 pub(super) struct JournalSync {
     directory: PathBuf,
-    /// The journal that was newest at the last sync. The lock is held during an fsync, because Linux would report an
-    /// error to only one of two concurrent calls.
+    /// The journal file that was newest at the last sync. The lock is held during an fsync, because Linux would report
+    /// an error to only one of two concurrent calls.
     newest: Mutex<Option<(PathBuf, File)>>,
     unsynced: AtomicU64,
     failure: Failure,
@@ -138,7 +138,7 @@ mod tests {
         trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold");
         trail.sync().expect("the journal can be synced");
         trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold again after the sync");
-        // A socket with the name of a journal makes the sync fail.
+        // Make the fsync fail, by putting a socket where a journal file is expected.
         std::os::unix::net::UnixListener::bind(directory.path().join("2.jnl")).expect("a socket");
         // This write starts the background sync, and may already return its error.
         let _ = trail.wrote(1);

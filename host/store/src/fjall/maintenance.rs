@@ -22,7 +22,7 @@ const IDLE_PERIOD: Duration = Duration::from_millis(250);
 /// Owns the helper threads of one fjall database. Dropping it stops and joins them.
 pub(super) struct Maintenance {
     keyspaces: Vec<Keyspace>,
-    /// Number of table files that fjall had started as of the last commit.
+    /// Number of SSTables that fjall had begun to write as of the last commit.
     begun: AtomicU64,
     /// Dropping `wake` and `running` stops the threads. Both are `None` only during `drop`.
     wake: Option<SyncSender<()>>,
@@ -52,7 +52,7 @@ impl Maintenance {
         Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
     }
 
-    /// Wakes the write-back thread if fjall has started a new table file. Called after each commit.
+    /// Wakes the thread that writes SSTables back to disk, if fjall has begun a new one. Called after each commit.
     pub(super) fn committed(&self) {
         let begun = self.keyspaces.iter().map(|keyspace| keyspace.tree.next_table_id()).sum();
         if self.begun.swap(begun, Ordering::Relaxed) != begun {
@@ -71,9 +71,10 @@ impl Drop for Maintenance {
     }
 }
 
-/// Finds new table files, writes them back as they grow, and sends their paths to the trash thread.
+/// Finds new SSTables and writes them back to disk as they grow. Sends their paths to the thread that frees deleted
+/// files gradually.
 ///
-/// `next` pairs each keyspace with the id of its first table file that this thread has not seen yet.
+/// `next` pairs each keyspace with the id of its first SSTable that this function has not seen yet.
 fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<PathBuf>) {
     let mut period = IDLE_PERIOD;
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
@@ -99,14 +100,14 @@ fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> 
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if collected.elapsed() >= IDLE_PERIOD {
-            // fjall assigns a table id shortly before it creates the file, so new paths wait one round before they are
-            // opened.
+            // fjall assigns an SSTable's id shortly before it creates the file, so wait one polling interval before
+            // opening a new path.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
             trash.collect()?;
             collected = Instant::now();
         }
-        // Pause as long as the truncation took, which leaves at least half of the disk's time to other I/O.
+        // Pause for as long as truncating the deleted file took, which leaves half of the disk's time to other I/O.
         let begun = Instant::now();
         pause = if trash.free_piece() { begun.elapsed().max(BUSY_PERIOD) } else { IDLE_PERIOD };
     }

@@ -10,11 +10,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of files kept open. Most files are deleted soon after their creation; older files are freed at once.
+/// Maximum number of files kept open to free their space gradually. The oldest, least likely to be deleted, are closed.
 const HELD_MAX: usize = 64;
-/// Bytes that one truncation frees.
+/// A deleted file is truncated in steps of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Limit of the bytes that wait to be freed. Beyond it, files are freed at once, as space matters more than latency.
+/// Limit on deleted data that awaits gradual truncation, bytes. Beyond it, files are freed at once to regain space.
 const WAITING_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct Trash {
 }
 
 impl Trash {
-    /// Holds a file open, if it exists and is not held yet.
+    /// Keeps a file open, so that its space can be freed gradually after its deletion. Ignores missing and known files.
     pub(super) fn hold(&mut self, path: &Path) {
         if self.held.iter().any(|(held, _)| held == path) {
             return;

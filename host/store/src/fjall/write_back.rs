@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 /// Bytes that one `sync_file_range` call writes back.
 const PIECE_BYTES: u64 = 256 << 10;
-/// A file that has not grown for this time is complete.
+/// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 
-/// The table files that are being written.
+/// Tracks the SSTables that fjall is writing, to write them back to disk incrementally.
 #[derive(Debug, Default)]
 pub(super) struct WriteBack(Mutex<Vec<Growing>>);
 
@@ -38,8 +38,8 @@ impl WriteBack {
         lock(&self.0).push(Growing { path, file: None, written_back: 0, grew: Instant::now() });
     }
 
-    /// Writes back all complete pieces of the tracked files, and waits for the disk. Returns false if no file is still
-    /// growing.
+    /// Writes the new data of growing SSTables back to disk in fixed-size chunks, and waits for the disk. Returns false
+    /// if no file is still growing.
     pub(super) fn catch_up(&self) -> bool {
         let mut files = lock(&self.0);
         while files.iter_mut().fold(false, |any, file| file.write_piece() | any) {}
@@ -78,7 +78,7 @@ fn write_range(file: &File, offset: u64, bytes: u64) {
 #[cfg(not(target_os = "linux"))]
 const fn write_range(_: &File, _: u64, _: u64) {}
 
-/// A compaction filter that keeps every entry. It paces the compaction by waiting for write-back after each piece.
+/// A compaction filter that keeps every entry. It slows the compaction to disk speed by waiting for write-back.
 #[derive(Clone)]
 pub(super) struct PacingFilter {
     files: Arc<WriteBack>,

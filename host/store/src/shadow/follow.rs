@@ -27,14 +27,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// Size of one page of the backfill or of a comparison, bytes.
+/// Bytes that one step copies to the shadow (mirror) engine, or compares with the primary.
 const PAGE_BYTES: u64 = 1 << 20;
 
-/// Runs the shadow until `store` is closed or the shadow fails.
+/// Mirrors the writes of `store` to the shadow engine, until `store` is closed or the shadow fails.
 pub(super) fn run(setup: &ShadowSetup, store: &dyn Engine, write_lock: &Mutex<WriterState>, shared: &Shared) {
     let space = SpaceMonitor::new(setup.directory.clone(), setup.reserve_bytes);
     let follow = || Follower::open(setup, (store, write_lock), shared, &space)?.follow();
-    // The engine on trial may panic, which must not affect the primary store.
+    // The shadow (mirror) engine may panic, which must not affect the primary store.
     let followed = catch_unwind(AssertUnwindSafe(follow)).unwrap_or_else(|panic| Err(panicked(&*panic)));
     if let Err(reason) = followed {
         shared.stop(ShadowState::Failed, &reason);
@@ -43,7 +43,7 @@ pub(super) fn run(setup: &ShadowSetup, store: &dyn Engine, write_lock: &Mutex<Wr
     (queue.bytes, queue.batches) = Default::default();
     drop(queue);
     let has_ended = lock(&shared.stats).state.has_ended();
-    // If the disk is short of space, free it for the primary store. Otherwise keep the shadow's files for debugging.
+    // Delete the failed shadow engine's files if the primary needs the disk space. Otherwise keep them for debugging.
     if has_ended && space.was_below_reserve() {
         let live = StoreDirectory { directory: &setup.directory }.live();
         drop(
@@ -58,7 +58,7 @@ fn panicked(panic: &(dyn Any + Send)) -> String {
     format!("it panicked: {}", why.unwrap_or("no reason given"))
 }
 
-/// Formats an error of the shadow. The usual message would advise actions that only apply to the primary store.
+/// Formats an error of the shadow (mirror) engine, without the advice that applies only to the primary store.
 fn describe(e: StoreError) -> String {
     match e {
         StoreError::Full(why) => format!("the disk is full: {why}"),
@@ -87,11 +87,11 @@ struct Follower<'a> {
     space: &'a SpaceMonitor,
     engine: Box<dyn Engine>,
     beacons: Beacons,
-    /// Position of the backfill, or `None` if it is complete.
+    /// Where the copy of existing data to the shadow engine continues, or `None` if the copy is complete.
     filling: Option<Cursor>,
-    /// Position of the next comparison.
+    /// Where the comparison of the primary and shadow engines continues.
     cursor: Cursor,
-    /// When the next page is backfilled or compared.
+    /// When the next key range is copied to the shadow engine or compared.
     due: Instant,
     applied: u64,
 }
@@ -161,7 +161,7 @@ impl<'a> Follower<'a> {
         Ok(began.elapsed())
     }
 
-    /// Copies one page from the primary store to the shadow. Returns the pause before the next page.
+    /// Copies the next key range from the primary store to the shadow engine. Returns the pause before the next step.
     fn fill(&mut self, mut cursor: Cursor) -> Result<Duration, String> {
         let Some(table) = cursor.table() else {
             self.shared.set_state(ShadowState::Following);
@@ -184,7 +184,7 @@ impl<'a> Follower<'a> {
         Ok(Duration::from_secs_f64(bytes as f64 / self.setup.options.fill_bytes_per_second.max(1) as f64))
     }
 
-    /// Compares a page, and returns how long to wait before the next one.
+    /// Compares the next key range of the primary and shadow engines. Returns the pause before the next step.
     fn compare(&mut self) -> Result<Duration, String> {
         let (view, offered) = {
             let _writer = lock(self.write_lock);
@@ -205,20 +205,20 @@ impl<'a> Follower<'a> {
         Ok(self.setup.options.compare_every)
     }
 
-    /// Syncs the shadow and writes the mark, if the primary store closed cleanly and the backfill is complete.
+    /// Flushes the shadow engine and records it as in sync, if the primary closed cleanly and the backfill is complete.
     fn close(self, beacon: Option<u64>) -> Result<(), String> {
         let (Some(beacon), None) = (beacon, &self.filling) else { return Ok(()) };
         self.engine.sync().map_err(describe)?;
         self.beacons.mark_synced(beacon);
         drop(self.engine);
-        // The mark vouches for all files of the shadow, so they must be durable first.
+        // All files of the shadow engine must be durable before it is recorded as in sync.
         let live = StoreDirectory { directory: &self.setup.directory }.live();
         files::sync_tree(&live).and_then(|()| write_mark(&self.setup.directory, beacon)).map_err(|e| e.to_string())
     }
 }
 
-/// Replaces any existing shadow store with an empty one. Fails if the disk has no space for a copy of the primary
-/// store.
+/// Replaces any existing shadow (mirror) store with an empty one. Fails if the disk has no space for a copy of the
+/// primary store.
 fn recreate(
     home: &StoreDirectory<'_>,
     asked: Requested<'_>,

@@ -25,11 +25,11 @@ struct Mask {
     mask: u8,
     fault: AtomicU8,
     calls: AtomicUsize,
-    /// Rows and bytes of the largest call.
+    /// The number of values and the bytes in the largest call that the mock adapter has received.
     largest: Mutex<(usize, usize)>,
 }
 
-/// Faults that a test can inject into a [`Mask`]: every call fails, or unpacked values get an extra byte.
+/// Faults that a test can inject into the mock adapter: every call fails, or decoded values get an extra byte.
 const FAILS: u8 = 1;
 const LENGTHENS: u8 = 2;
 
@@ -163,7 +163,7 @@ fn only_user_data_passes_through_the_adapters() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // Quarantined records are stored in the digests table, but are user data.
+    // Corrupt records that a scrub has set aside are in the digests table, but as user data they pass the adapters.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };
@@ -181,7 +181,7 @@ fn a_batch_takes_one_adapter_call_and_so_does_each_page_of_a_scan() {
     store.apply(batch.collect(), Durability::Os).unwrap();
     assert_eq!((mask.calls.load(Relaxed), mask.largest.lock().unwrap().0), (1, 400));
     assert_eq!(pairs(&*store, Table::Records).len(), 400);
-    // One call for the write, and five for pages of 16, 32, 64, 128 and 160 rows.
+    // The adapter gets one call for the write, and five for the scan, with 16, 32, 64, 128 and 160 values.
     assert_eq!(mask.calls.load(Relaxed), 6);
 }
 
@@ -250,13 +250,13 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         assert_eq!((found[0].1[0], found[1].1[0], &found[2].1[..]), (UNREADABLE, UNREADABLE, &b"c"[..]));
         assert_eq!(store.get(Table::Records, b"b").unwrap().unwrap()[0], UNREADABLE);
         assert_eq!(&store.get(Table::Records, b"a").unwrap().unwrap()[..], [UNREADABLE, 1], "its bytes are kept");
-        // A value that unpacks to the wrong length is unreadable too.
+        // A value that the adapter decodes to the wrong length also counts as unreadable.
         mask.fault.store(LENGTHENS, Relaxed);
         assert_eq!(store.get(Table::Records, b"c").unwrap().unwrap()[0], UNREADABLE);
     }
 }
 
-/// Runs `work` on the raw store, by temporarily removing the adapters from its marker file.
+/// Runs `work` on the store without its adapters, by temporarily editing the file that records them.
 fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
@@ -278,7 +278,8 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Flip a bit in the mask byte, which acts as the adapter's key id. It follows the format byte and the length.
+        // Flip a bit in the stored XOR mask, which acts as the adapter's key id. It follows the format byte and the
+        // length.
         let mut flipped = Vec::new();
         without_adapters(directory.path(), |store| {
             flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
@@ -318,7 +319,7 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
             let forms: Box<[String]> = chain.iter().map(|mask| mask.form.clone()).collect();
             assert_eq!(progress.expect("a copy").to, Stack { engine, forms: forms.clone() });
             assert_eq!(stack_of(directory.path()).unwrap(), Some(Stack { engine, forms }));
-            // Reopening with the same chain copies nothing.
+            // Reopening the store with the same adapters does not migrate it.
             let mut copied = false;
             let again = open_with_progress(&options, &adapters, &mut |_| {
                 copied = true;
@@ -329,8 +330,8 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
     }
 }
 
-/// The node crashes after a migration has swapped the directories, but before the new store has opened. The next start
-/// may be configured with any of three chains.
+/// The node crashes at the end of a migration, before the new store has opened. The next start must succeed with the
+/// old adapters, the new adapters, or a third configuration.
 #[test]
 fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
     for engine in durable() {
@@ -346,7 +347,7 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // The case with `building` is what a release leaves if it has copied the store again and failed to activate the
+        // A release may also leave `building/`, if it migrated the store a second time and failed to switch to the
         // copy.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {

@@ -5,7 +5,7 @@ use mks_store::{Engine, open};
 use std::thread::sleep;
 use std::time::Duration;
 
-/// Number of rounds for `engine`. RocksDB gets a third, because it starts slowly in a debug build.
+/// Number of crashes to test on `engine`. RocksDB gets a third of fjall's, because it starts slowly in a debug build.
 fn rounds(engine: Engine, of_fjall: u32) -> u32 {
     if engine == Engine::Fjall { of_fjall } else { of_fjall / 3 }
 }
@@ -35,8 +35,8 @@ fn a_kill_during_creation_leaves_a_directory_that_opens() {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("store");
             let mut writer = Writer::start(engine, &path, Durability::Sync);
-            // Wait for the first directory. The delay after it sweeps the kill from before the first file to after the
-            // first batches.
+            // Wait until the writer process begins to create the store. The delay before the kill then grows each
+            // round, to cover every moment from the first file to the first writes.
             while !path.join("building").exists() && !path.join("live").exists() {
                 assert!(writer.is_running(), "{engine}: the writer ended before its first file, in round {round}");
                 sleep(Duration::from_micros(100));

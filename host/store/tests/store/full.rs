@@ -77,7 +77,7 @@ fn a_full_disk_is_reported_early_and_writes_resume_when_space_is_freed() {
             n += 1;
             assert!(n < 100_000, "{engine}: the disk never runs full");
             if n % 1_000 == 0 {
-                // An engine that compacts well would never fill the disk by itself.
+                // Fill the disk from outside too, because an engine that compacts well would never fill it.
                 grow(&ballast);
             }
             if let Err(e) = store.apply(history::batch(n), Durability::Os) {
@@ -128,7 +128,7 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         };
         assert!(matches!(refused, StoreError::Full(_)), "{engine}: {refused:?}");
         model.check(&*store, n);
-        // Rewrite an existing log entry, so that the contents still match the model.
+        // Rewrite an existing log entry, so that the store's expected contents do not change.
         let entry =
             history::batch(n).into_iter().find(|change| matches!(change, Change::Put { table: Table::Log, .. }));
         let log_write = || entry.iter().cloned().collect();
@@ -163,13 +163,13 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
 fn fjall_reserves_space_for_compactions_even_if_the_reserve_is_tiny() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {
         let Some(disk) = SmallDisk::mount() else { return };
-        // Table files have 2 MiB, so the reserve is 48 MiB.
+        // With these options an SSTable has 2 MiB, so fjall reserves 48 MiB of disk space for compactions.
         let options = Options { memtable_bytes: 1 << 20, reserve_bytes: 1, ..small(engine, &disk.path.join("store")) };
         let store = open(&options).unwrap();
         store.apply(history::batch(1), Durability::Sync).expect("the disk has free space");
         drop(store);
         let ballast = ballast(&disk.path, 40 << 20);
-        // The reserve depends on the memtable size at creation, so a smaller setting does not lower it.
+        // The reserved disk space depends on the memtable size at creation, so a smaller setting does not lower it.
         let store = open(&Options { memtable_bytes: 128 << 10, ..options }).unwrap();
         let refused = store.apply(history::batch(2), Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");

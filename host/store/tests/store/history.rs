@@ -25,8 +25,8 @@ fn key(n: u64) -> Bytes {
     format!("key-{:04}", n % KEYS).into()
 }
 
-/// Returns batch `n`, counted from 1. It has small and large puts, a delete, sometimes range deletes, and a record of
-/// `n`.
+/// Returns batch `n` of the fixed test sequence, counted from 1. It has small and large puts, a delete, sometimes range
+/// deletes, and a put that stores `n` itself.
 pub(crate) fn batch(n: u64) -> Batch {
     let table = Table::Records;
     let mut batch = Vec::new();
@@ -59,7 +59,7 @@ pub(crate) fn last(store: &dyn Store) -> u64 {
     value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap()))
 }
 
-/// The expected contents of a store after a prefix of the batches. The prefix can only grow.
+/// The expected contents of a store after the first batches of the test sequence. It can only move forward.
 #[derive(Default)]
 pub(crate) struct Model {
     batches: u64,
@@ -97,7 +97,7 @@ impl Writer {
         Self::start_shadowed(engine, None, directory, durability)
     }
 
-    /// Starts the writer process, optionally with a shadow engine.
+    /// Starts the child process that writes to the store, optionally with a shadow (mirror) engine.
     pub(crate) fn start_shadowed(
         engine: Engine,
         shadow: Option<Engine>,
@@ -118,7 +118,7 @@ impl Writer {
         let (send, acks) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                // The harness prints the test's name in front of the first line.
+                // The test harness prints the test's name in front of the child process's first line of output.
                 if let Some(n) = line.split("ack ").nth(1).and_then(|n| n.parse().ok()) {
                     let _ = send.send(n);
                 }
@@ -127,7 +127,6 @@ impl Writer {
         Self { child, acks, acked: 0 }
     }
 
-    /// Whether the process has not ended yet.
     pub(crate) fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::thread::{self, sleep};
 use std::time::Duration;
 
-/// Number of power cuts for `engine`. RocksDB gets fewer, because it opens slowly in a debug build.
+/// Number of power cuts to test. RocksDB gets fewer than fjall, because it opens slowly in a debug build.
 fn cuts(engine: Engine) -> u32 {
     if engine == Engine::Fjall { 30 } else { 20 }
 }
@@ -26,7 +26,7 @@ pub(crate) fn unmount(session: fuser::BackgroundSession) {
     }
 }
 
-/// Cuts the power of the same disk many times. Every second cut is torn.
+/// Cuts the power of the same disk many times. Every second cut keeps a random part of the unsynced data.
 #[test]
 fn synced_writes_survive_power_cuts() {
     for engine in durable() {
@@ -59,7 +59,7 @@ fn synced_writes_survive_power_cuts() {
     }
 }
 
-/// Unsynced batches may be lost in a power cut, but the surviving batches must be a prefix of the history.
+/// A power cut may lose unsynced batches, but the surviving batches must be a prefix of those that were written.
 #[test]
 fn a_power_cut_loses_only_a_suffix_of_the_unsynced_writes() {
     for engine in durable() {
@@ -145,7 +145,7 @@ fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
                 sleep(Duration::from_millis(1));
             }
             let synced = scope.spawn(|| store.apply(Vec::new(), Durability::Sync));
-            // Give the durable write time to block too.
+            // Give the durable write time to block behind the stalled fsync.
             sleep(Duration::from_millis(200));
             disk.fail_held_syncs();
             synced.join().unwrap()

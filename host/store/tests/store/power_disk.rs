@@ -155,7 +155,7 @@ impl State {
         Ok(())
     }
 
-    /// Counts the rename of `ino` if it is a directory, and returns the scheduled cut if that is due.
+    /// Counts a rename of a directory, and returns the scheduled power cut if this rename triggers it. Ignores files.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan
@@ -242,7 +242,7 @@ impl State {
 pub(crate) struct PowerDisk(Arc<Mutex<State>>);
 
 impl PowerDisk {
-    /// An empty disk whose torn cuts are decided by `seed`.
+    /// Creates an empty disk. `seed` decides which unsynced pages survive a power cut with torn writes.
     pub(crate) fn new(seed: u64) -> Self {
         let nodes = HashMap::from([(ROOT, Node::Directory(Directory::default()))]);
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -289,8 +289,8 @@ impl PowerDisk {
         self.state().cut(torn);
     }
 
-    /// Schedules a power cut at the `renames`th next rename of a directory: just before it, or just after it if `after`
-    /// is set.
+    /// Schedules a power cut for directory rename number `renames`, counted from now. The cut comes just before that
+    /// rename, or just after it if `after` is set.
     pub(crate) fn cut_at_rename(&self, renames: u32, after: bool, torn: bool) {
         self.state().plan = Some(ScheduledCut { renames, after, torn });
     }

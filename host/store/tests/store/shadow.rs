@@ -1,4 +1,4 @@
-//! Tests the shadow engine: it must not affect the primary store, and comparisons must find every difference.
+//! Tests mirroring to a second (shadow) engine: the primary must be unaffected, and comparisons find every difference.
 
 use crate::full::SmallDisk;
 use crate::history::{Model, Writer, batch, last};
@@ -23,7 +23,7 @@ fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     crate::pairs().chain(alone.map(|engine| (engine, engine)))
 }
 
-/// Options for a store whose shadow is compared almost continuously.
+/// Options for a store that is compared with its shadow (mirror) engine almost continuously.
 pub(crate) fn shadowed((engine, shadow): (Engine, Engine), directory: &Path) -> Options {
     let compare_every = Duration::from_millis(1);
     let shadow = ShadowOptions { engine: small(shadow, directory), compare_every, ..ShadowOptions::default() };
@@ -38,7 +38,7 @@ fn stats(store: &dyn Store) -> ShadowStats {
     store.stats().shadow.expect("a store with a shadow")
 }
 
-/// Waits until the shadow's statistics satisfy `wanted`.
+/// Waits until the statistics of the shadow (mirror) engine satisfy `wanted`.
 fn wait(store: &dyn Store, wanted: impl Fn(&ShadowStats) -> bool) -> ShadowStats {
     let began = Instant::now();
     loop {
@@ -58,7 +58,7 @@ fn wait_following(store: &dyn Store) -> ShadowStats {
     })
 }
 
-/// Waits until every entry has been compared again, or the shadow has stopped.
+/// Waits until every entry has been compared between the two engines again, or the shadow engine has stopped.
 fn wait_compared(store: &dyn Store) -> ShadowStats {
     let (before, entries) = (stats(store).compared, contents(store).len() as u64);
     wait(store, |stats| stats.compared > before + 2 * entries || stats.state.has_ended())
@@ -79,7 +79,7 @@ fn assert_not_in_sync(options: &Options) {
     assert!(matches!(refused, OpenError::ShadowNotInSync { .. }), "{refused}");
 }
 
-/// Applies the next batches of the history, up to batch `to`.
+/// Applies the next batches of the fixed test sequence, up to batch `to`.
 fn write_until(store: &dyn Store, to: u64) {
     for n in last(store) + 1..=to {
         store.apply(batch(n), Durability::Os).unwrap();
@@ -118,7 +118,7 @@ fn a_shadow_needs_no_backfill_after_a_clean_restart() {
     }
 }
 
-/// One of 3,000 keys that the history does not use. Their values span many pages of the backfill.
+/// One of 3,000 extra keys, whose values are large enough that the backfill of the shadow engine takes many steps.
 fn bulk_key(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
@@ -137,8 +137,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
         drop(store);
         let store = open(&options).unwrap();
         let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Write until many entries have been compared. The writes hit both pages that are already backfilled and pages
-        // that are not.
+        // Write until many entries have been compared. The writes hit keys both before and after the backfill has
+        // copied them to the shadow engine.
         while stats(&*store).compared < 10_000 {
             n += 1;
             let mut changes = batch(n);
@@ -158,7 +158,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
                 ShadowState::Filling => wrote_while_filling += 1,
                 state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
             }
-            // Let the shadow catch up, so that a busy test machine does not overflow its queue.
+            // Let the shadow engine apply its queued writes, so that the queue does not overflow on a busy test
+            // machine.
             while stats(&*store).lag > 300 {
                 sleep(Duration::from_millis(1));
             }

@@ -6,7 +6,7 @@ use mks_logic::port::{Change, Durability, Table};
 use mks_store::{Options, open};
 
 const KEYS: u64 = 20_000;
-/// Keys are so long that they alone fill many table files, all of which may refer to the same blob file.
+/// The keys are long enough to fill many SSTables by themselves, all of which may refer to the same blob file.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 3 << 10;
 /// How often each value is written on average.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const BATCHES: u64 = 400;
 
-/// Creates a store with the first [`BATCHES`] batches of the history, and closes it.
+/// Creates a store with the first [`BATCHES`] batches of the fixed test sequence, and closes it.
 fn fill(engine: Engine, directory: &Path) {
     let store = open(&small(engine, directory)).unwrap();
     for n in 1..=BATCHES {
@@ -182,7 +182,7 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // Simulate lost synced writes: combine the older copy of the store with the newer beacon file.
+        // Simulate lost synced writes: give an old copy of the store the file that records a later fsync.
         let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
@@ -200,7 +200,7 @@ fn an_engine_that_this_binary_lacks_can_not_be_read() {
     fs::write(&marker, text.replace("fjall", "rocksdb")).unwrap();
     let refused = refused(open(&small(Engine::Fjall, directory.path())));
     if BUILT.contains(&Engine::RocksDb) {
-        // The marker names RocksDB, but the directory has no RocksDB files.
+        // The directory claims to be a RocksDB store, but has no RocksDB files.
         assert!(matches!(refused, OpenError::Corrupt { .. }), "{refused}");
     } else {
         let of_rocksdb = |found: &Stack| found.engine == Engine::RocksDb;
@@ -219,8 +219,8 @@ fn child_swaps() {
     drop(open(&small(engine, Path::new(&var("MKS_STORE_TEST_DIRECTORY")))).unwrap());
 }
 
-/// Cuts the power just before and just after each rename of the swap. Just after a rename, the rename is not durable
-/// yet. Just before the next rename, it is.
+/// Cuts the power just before and just after each directory rename of a migration. This tests each rename both before
+/// and after it is durable.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_power_cut_at_any_step_loses_nothing() {

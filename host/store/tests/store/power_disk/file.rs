@@ -16,7 +16,7 @@ pub(super) struct Content {
 pub(super) struct File {
     pub(super) live: Content,
     pub(super) durable: Content,
-    /// Pages of `live` that are not in `durable` yet.
+    /// The pages that were written since the file's last fsync.
     pub(super) dirty: BTreeSet<u64>,
 }
 
