@@ -12,7 +12,7 @@ const OUT: &str = "MKS_DATA_OUT";
 /// A small memory budget for the engine, which keeps the files small.
 const SMALL: &str = "memory_bytes = 16_777_216\n";
 
-/// The commands that run while all nodes are up, one per line. `_` stands for a space and `SLOW_THRESHOLD` for a file. `COPIES`
+/// The commands that run while all nodes are up, one per line. `_` stands for a space and `LONG` for a file. `COPIES`
 /// is a replication factor below that of the keyspace "default", or 1 on a single node.
 pub(super) const FIRST: &str = "
 keyspace create pairs --n COPIES

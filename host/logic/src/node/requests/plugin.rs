@@ -204,13 +204,13 @@ impl Node {
     }
 
     /// Handles the result of a plugin call, and replies.
-    pub(crate) fn on_plugin_output(&mut self, step: &mut Step<'_>, tag: Tag, on_plugin_output: PluginOutput) {
+    pub(crate) fn on_plugin_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
         if let Some(Op { kind: Kind::List(_), .. }) = self.ops.get(&tag) {
-            return self.on_list_output(step, tag, on_plugin_output);
+            return self.on_list_output(step, tag, output);
         }
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
-        let reply = match (op.pending.take(), on_plugin_output) {
+        let reply = match (op.pending.take(), output) {
             // This node has no memory to run the plugin now. The same request may succeed a moment later.
             (Some(PendingCall::View), PluginOutput::View(Err(TypeError::NoSpace(_)))) => {
                 return self.reject_busy(step, tag);
