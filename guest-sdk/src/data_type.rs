@@ -53,14 +53,15 @@ use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
 use crate::codec::{Malformed, Reader, Writer};
 use core::marker::PhantomData;
 
-/// The unique id (dot) and the time of an update. An update has no other source of uniqueness or time.
+/// The unique id (dot) and the time of an update. A plugin has no clock or random numbers of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Context {
     /// The id of the node that runs the update.
     pub node: u64,
     /// The node's incarnation. It changes each time the node starts, and after the node has lost or dropped records.
     pub incarnation: u64,
-    /// Increases with each update by this node and incarnation. The counters of one key have gaps.
+    /// A sequence number that increases with each update by this node and incarnation. Successive updates of one key
+    /// may skip numbers.
     pub counter: u64,
     /// The host's hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub now: u64,

@@ -60,7 +60,7 @@ impl core::fmt::Debug for Conflict<'_> {
     }
 }
 
-/// Calls `answer` for each conflict of a batch and collects the results.
+/// Calls the closure `answer` for each conflict of a batch, and collects the encoded verdicts.
 pub(crate) fn resolve_batch(batch: &Columns, mut answer: impl FnMut(Conflict<'_>) -> u32) -> Vec<u32> {
     let mut start = 0;
     let each = |&end: &u32| {

@@ -18,7 +18,7 @@ pub struct Update<'a> {
     pub node: u64,
     /// The node's incarnation, which changes each time the node starts.
     pub incarnation: u64,
-    /// Increases with each update by this node and incarnation, possibly with gaps.
+    /// A sequence number that increases with each update by this node and incarnation, possibly with gaps.
     pub counter: u64,
     /// The time of the update, from a hybrid logical clock.
     pub now: u64,
@@ -156,7 +156,8 @@ impl<D: DataType> Checker<'_, D> {
         ensure(fresh == warm, Law::Memory, || format!("query: fresh {fresh:?}, warm {warm:?}"))
     }
 
-    /// Checks that corrupt states cause no trap. If `validate` accepts such a state, `merge` must return it unchanged.
+    /// Checks that a corrupt state does not crash the plugin. If `validate` accepts a corrupt state, `merge` must
+    /// return that state unchanged.
     fn check_corrupt_states(&self, state: &[u8]) -> Result<(), Violation> {
         let mut random = Random::new(state.len() as u64);
         let mut flipped = state.to_vec();
@@ -212,7 +213,8 @@ impl<D: DataType> Checker<'_, D> {
         ensure(refusal.is_empty(), Law::Validity, || format!("validate refuses {what} {}: {refusal}", show(state)))
     }
 
-    /// Checks that `diff` returns all that a peer's state lacks, if the data type has `diff`. `both` is `merge(a, b)`.
+    /// Checks that the data type's optional `diff` function returns everything that a peer's state lacks. The argument
+    /// `both` is the result of merging the states `a` and `b`.
     fn check_summaries(&self, a: &[u8], b: &[u8], both: &[u8]) -> Result<(), Violation> {
         for (ours, theirs) in [(a, b), (both, both)] {
             let Some(diff) = self.data_type.diff(Life::Fresh, ours, theirs) else { return Ok(()) };

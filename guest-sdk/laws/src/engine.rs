@@ -222,7 +222,7 @@ fn run<E: Engine>(open: &dyn Fn(&Disk) -> Result<E, String>, steps: &[Step]) -> 
     let disk = Disk::default();
     let mut harness = Harness { open, engine: None, disk, states: vec![Contents::new()], views: Vec::new() };
     harness.open()?;
-    // A node syncs a new store before it writes to it.
+    // Sync the newly created store to disk, as a node does before its first write.
     harness.disk.sync_all();
     steps.iter().try_for_each(|step| harness.step(step))?;
     harness.check_contents(Law::Map)

@@ -203,8 +203,8 @@ impl Broken {
         check(options).map_err(|mut broken| {
             let alone = check(&Options { seed: broken.seed, cases: 1, until: options.until });
             if alone.is_ok_and(|passed| passed.cases == 1) {
-                // The failing case passes in isolation, so it depends on plugin state that earlier cases left. The
-                // counterexample must include those cases.
+                // The failing case passes when it runs alone, so the failure depends on plugin state left by earlier
+                // cases. The counterexample must include those earlier cases.
                 let before = broken.seed.wrapping_sub(options.seed);
                 broken.cases = u32::try_from(before).unwrap_or(u32::MAX).saturating_add(1);
                 broken.seed = options.seed;

@@ -95,8 +95,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record. A version is dropped if either record has superseded it: that record has seen
-    /// all dots of the version, but does not store the version.
+    /// Merges another replica's record into this record, and drops superseded versions. A version is superseded if one
+    /// of the records has seen all its dots but does not store it.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);

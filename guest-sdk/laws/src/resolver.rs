@@ -59,8 +59,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The unrelated conflicts that fill the batch are derived from this case's seed, so one seed reproduces the
-        // case.
+        // The batching check needs unrelated conflicts to fill a resolver call. They come from the seeds that follow
+        // this test case's seed, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -303,7 +303,8 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     }
     let bytes = u32::try_from(version.value.len()).unwrap_or(u32::MAX);
     if version.size > bytes {
-        // `size` simulates a value longer than the stored bytes, so shrink the size instead of the value.
+        // This version's `size` field simulates a value longer than its actual bytes. Shrink that field, and keep the
+        // bytes.
         let sizes = [bytes, version.size / 2, version.size - version.size / 8].map(|size| size.max(bytes));
         let smaller = sizes.into_iter().filter(|size| *size < version.size);
         return simpler.into_iter().chain(smaller.map(|size| Version { size, ..version.clone() })).collect();

@@ -49,7 +49,7 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// The [`Access::revision`] that last invalidated this user's logins. Recreating the user raises it too.
+    /// The value of [`Access::revision`] when this user was created, or when the user's logins were last invalidated.
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -156,7 +156,8 @@ impl Rights<'_> {
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // Patterns can be checked like keyspace names: `shop-*` covers `shop-eu-*` because it matches that text.
+        // `allows` expects a keyspace name, but also works for a grant's pattern. For example, a grant on `shop-*`
+        // matches the text `shop-eu-*`, and so covers that narrower pattern.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

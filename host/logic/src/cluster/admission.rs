@@ -18,17 +18,20 @@ use serde::{Deserialize, Serialize};
 /// be as recent as the node's last report. An outdated copy would bring back overwritten or deleted values.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
-    /// The latest boot id (the id of a node start) that the data directory has recorded as admitted to the cluster.
+    /// The id of the latest node start (boot id) that the cluster admitted, according to this data directory.
     pub admitted: Option<u128>,
-    /// The epoch that the data directory had stored at the first node start listed in `since`.
+    /// The epoch that was stored in the data directory when the node first restarted after its last admission.
     pub epoch: Epoch,
-    /// The boot ids of all node starts after `admitted`, including the current one. If empty, the node is trusted.
+    /// The ids of the node's starts since its last recorded admission, including the current start. If the list is
+    /// empty, the data directory is assumed to be up to date.
     pub since: Vec<u128>,
 }
 
 impl BootIds {
-    /// Whether the data directory is current, and not a restored copy. `boot_id` is the node's last admitted start. The
-    /// node reported the epoch `drained` to tombstone GC, so a current directory has stored epoch `drained + 2`.
+    /// Whether the data directory is up to date, and not a restored copy.
+    ///
+    /// `boot_id` identifies the node's last admitted start. `drained` is the last epoch that the node reported to
+    /// tombstone GC. A node reports an epoch only two epochs later, so its directory must have reached `drained + 2`.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds

@@ -66,7 +66,7 @@ pub struct Change {
     pub began: Epoch,
     /// The ring after the change.
     pub next: Ring,
-    /// The new N, R and W of the keyspaces that this change alters. A change that alters any keyspace keeps the ring.
+    /// The new N, R and W of the keyspaces whose replication settings are changing. Empty if the ring is changing.
     pub copies: BTreeMap<KeyspaceId, Copies>,
     /// The owners that must still fetch each partition. Reads of an unlisted partition already go to its new owners.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
@@ -75,7 +75,8 @@ pub struct Change {
     /// The epoch from which no more partitions switch to their new owners. An owner that has reached this epoch refuses
     /// reads that were routed before the last switch.
     pub closing: Option<Epoch>,
-    /// Members that have applied the `closing` epoch, or were declared dead before the change began.
+    /// Members that have reported applying the last switch of reads to new owners. Also includes the members that were
+    /// declared dead before this ring or replication change began.
     pub seen: BTreeSet<NodeId>,
 }
 
@@ -169,13 +170,14 @@ impl State {
         self.ring.as_ref().map_or(RING_WIDTH_MAX, Ring::width).max(wanted).min(up)
     }
 
-    /// The largest N that a new keyspace can have. It must fit the current ring, and the rings of all pending changes.
+    /// The largest N that a new keyspace can have. N must not exceed the number of owners per partition in the current
+    /// ring or in any pending ring.
     pub(super) fn owners_max(&self, ring: &Ring) -> u8 {
         let next = self.change.as_ref().map_or(u8::MAX, |change| change.next.width());
         ring.width().min(next).min(self.next_width())
     }
 
-    /// Whether a request for a new ring is waiting, because the latest ring was computed before the request.
+    /// Whether a new ring has been requested since the latest ring was computed.
     #[must_use]
     pub fn has_pending_requests(&self) -> bool {
         self.requested_changes != self.planned_changes
@@ -446,8 +448,8 @@ impl State {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // A change of N, R or W keeps the ring, so even a leaving owner must fetch its partitions. The change
-                // stops waiting only for dead owners.
+                // A change of N, R or W keeps the ring, so even a leaving owner must fetch its partitions. Keep waiting
+                // for every owner that is not dead.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -461,7 +463,8 @@ impl State {
             if !change.waits.is_empty() && !hopeless {
                 return;
             }
-            // Advancing by two epochs makes owners refuse reads that were routed before the last switch to new owners.
+            // Owners accept requests that are at most one epoch old. Advance by two epochs, so that owners refuse reads
+            // that were routed before the last switch to new owners.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
@@ -473,8 +476,8 @@ impl State {
         }
     }
 
-    /// Whether the running change can end safely: the old owners that have not applied its last cutover are too few for
-    /// a read quorum (`docs/design/membership.md`).
+    /// Whether the running ring or replication change can end safely. Old owners may serve reads until they apply the
+    /// switch to the new owners. Too few such owners must remain to form a read quorum (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -485,8 +488,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // A member that was declared dead during the change may still serve outdated coordinators, so it counts
-                // as an owner that has not reported. If all such owners are dead, trust the operator.
+                // An old owner that was declared dead during the ring or replication change may still be serving reads.
+                // So it counts among the owners that have not applied the switch to new owners. If only dead owners are
+                // left in that group, trust the operator's declaration that they are dead.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

@@ -132,10 +132,11 @@ impl State {
         }
     }
 
-    /// Cancels a running increase of a keyspace's R or W, if `wanted` does not exceed the quorums from before the
-    /// increase.
+    /// Cancels a running increase of a keyspace's R or W, if the newly requested quorums (`wanted`) are no larger than
+    /// the original quorums.
     ///
-    /// Cancelling need not wait for members that are down, because every request has met at least the original quorums.
+    /// Cancelling need not wait for members that are down, because every read and write has met at least the original
+    /// quorums.
     fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -169,8 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// The requested N, R and W that can be applied with the current ring. Empty while another change is running or
-    /// due.
+    /// The requested N, R and W of each keyspace whose new N fits the current ring. Empty while a ring or replication
+    /// change is running, or a request for a new ring is waiting.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
@@ -205,10 +206,12 @@ impl State {
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
         let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
-        // Advancing by two epochs makes owners refuse requests that were routed by the old ring alone.
+        // Owners accept requests that are at most one epoch old. Advance by two epochs, so that owners refuse requests
+        // that were routed with the old N, R and W alone.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // The change need not wait for members that are already dead: every node that applies this entry ignores them.
+        // Don't wait for members that are already dead to confirm the new N, R and W. Every node that applies this log
+        // entry ignores those members.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);
@@ -244,7 +247,8 @@ impl State {
                 keyspace.set_copies(*copies);
             }
         }
-        // Requests for other N, R or W that were queued during the transition may now apply at once.
+        // The change of replication settings has ended. Retry the queued requests for new N, R or W, because some may
+        // now take effect immediately.
         for (id, wanted) in core::mem::take(&mut self.wanted) {
             self.request_copies(id, wanted);
         }

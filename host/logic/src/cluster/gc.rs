@@ -17,10 +17,11 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of tombstone GC reports kept per member. A member that is ahead of the others needs its earlier reports to
-/// supply the clock of an earlier epoch.
+/// Number of tombstone GC reports kept per member. GC advances only to the epoch of the slowest member, so it needs the
+/// older reports of faster members.
 const DRAINED_KEPT: usize = 4;
-/// Number of recent epochs for which tombstone GC keeps the clock bound, because an owner may still report on them.
+/// Number of recent epochs whose candidate GC watermark is kept. An owner may still report that it is in sync up to one
+/// of these epochs.
 const CLOSINGS_KEPT: usize = 16;
 /// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
@@ -30,12 +31,13 @@ pub const CONFIRM_MAX: usize = 4_096;
 pub struct Watermark {
     /// The last epoch that the watermark covers.
     pub epoch: Epoch,
-    /// All timestamps of later epochs are higher than this clock.
+    /// A hybrid logical clock value below the timestamps of all writes made after the watermark's epoch.
     pub clock: Hlc,
 }
 
 impl Watermark {
-    /// Whether the watermark covers a tombstone with this epoch and timestamp, and so every version that it hides.
+    /// Whether a tombstone with this epoch and timestamp is at or below the GC watermark. If so, all versions that the
+    /// tombstone hides are at or below the watermark too.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -45,14 +47,17 @@ impl Watermark {
 /// The progress of tombstone GC in the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GcState {
-    /// Each member's latest reports, oldest first, that it has no write or hint pending up to some epoch.
+    /// Each member's latest reports to tombstone GC, oldest first. A report names an epoch up to which the member has
+    /// no write or hint pending.
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// The clock bound of each epoch that a GC watermark refers to, or may still advance to.
+    /// The timestamp limit for tombstone GC at each epoch. Kept only for epochs that a partition's GC watermark has
+    /// reached or may still reach.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
-    /// The epoch up to which each owner has reported a partition as in sync, if that is beyond the GC watermark.
+    /// For each partition, the latest epoch up to which each owner has reported being in sync with the other owners.
+    /// Only epochs after the partition's GC watermark are kept.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
     /// The nodes that may store data of a partition without owning it.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
@@ -61,20 +66,20 @@ pub struct GcState {
 /// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Members that must first report that they have no writes or hints pending from a further epoch.
+    /// Tombstone GC waits for these members to report that they have finished the writes and hints of one more epoch.
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// Nodes that owned the partition around a move, and have not yet reported the deletion of data that they don't
-    /// own.
+    /// Tombstone GC waits for these old and new owners of a moved partition. Each must report that it has deleted the
+    /// data that it does not own.
     Leftovers(Vec<NodeId>),
     /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The latest epoch from which no member has a write or hint pending, with its clock bound. Owners refuse late
-    /// copies of writes up to that epoch.
+    /// The highest GC watermark that any partition can currently reach. No member has a write or hint pending up to the
+    /// watermark's epoch. Owners refuse late copies of writes up to that epoch.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -122,14 +127,15 @@ impl State {
         self.gc.leftovers.values().any(|nodes| nodes.contains(&node))
     }
 
-    /// The owners of a partition in any keyspace. All of them must be in sync before its GC watermark advances.
+    /// The nodes that own a partition in at least one keyspace. The partition's GC watermark advances only when all
+    /// these nodes are in sync.
     #[must_use]
     pub fn gc_owners(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition, self.widest())
     }
 
-    /// Whether the running change alters any keyspace's N, R or W, or the partition's list of owners. The order of the
-    /// list counts too, because it decides the owners in keyspaces that are created later.
+    /// Whether a running change alters the partition's list of owners, or the N, R or W of any keyspace. Reordering the
+    /// list counts too, because a keyspace that is created later uses the first N owners of the list.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -158,7 +164,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The members that block tombstone GC, because they have not reported a further epoch as free of pending writes.
+    /// The living members that block tombstone GC. They have not reported that they finished the writes and hints of
+    /// the next epoch to collect.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -167,7 +174,8 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // A restarted node may assign timestamps below the clock that its previous process reported.
+        // Refuse a tombstone GC report from before a restart. The report promises a lower bound for the node's future
+        // timestamps, and the restarted node may not respect that bound.
         if member.state == MemberState::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -262,7 +270,8 @@ impl State {
         }
     }
 
-    /// Closes the latest epoch from which no living member has a write or hint pending. Runs after every log entry.
+    /// Finds the latest epoch up to which no living member has a write or hint pending, and closes it to late writes.
+    /// Runs after every log entry.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -272,8 +281,8 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Ignore reports for epochs after `epoch`: their clocks may exceed timestamps that were assigned in `epoch +
-        // 1`.
+        // Compute a lower bound for all timestamps assigned after `epoch`. Ignore members' reports on later epochs,
+        // because the clocks in those reports may exceed such timestamps.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

@@ -376,8 +376,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Raises this node's rejoin counter above a value that another member wrongly attributes to this node. Otherwise
-    /// that false identity would always win over this node's own messages.
+    /// Raises this node's rejoin counter above a false value that another member has gossiped. The highest counter
+    /// wins, so other members would otherwise ignore this node's own messages.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -401,8 +401,8 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// A member's identity as this node last saw it in gossip. Addressing the member by it lets the member correct an
-    /// outdated or false rejoin counter.
+    /// A member's identity as this node last saw it in gossip. If a message is addressed to an identity with a wrong
+    /// rejoin counter, the member can correct the counter.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))

@@ -133,8 +133,8 @@ impl State {
     /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // A node's departure is recorded one epoch after its removal. For a dead node, this may pick the following
-        // event.
+        // The history records a node's departure one epoch after the epoch stored in `removed`. For a dead node, this
+        // search may find the event after the departure instead.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // If the event of the node's departure was evicted, the oldest remaining event still gives an upper bound.
@@ -176,7 +176,8 @@ impl State {
 }
 
 impl State {
-    /// Records a plugin's log entry in the history, and makes the plugins that all living members have usable.
+    /// Records a plugin's log entry in the history. Then lets keyspaces use each plugin that all living members have
+    /// fetched.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             push_event(&mut self.history, self.epoch, signed, what);

@@ -52,8 +52,8 @@ impl State {
     /// process did not answer.
     #[must_use]
     pub fn level_entry(&self, supports: impl Fn(NodeId, u128) -> Option<u32>) -> Option<Entry> {
-        // Wait for all expected members to join. One may run an older release, which could not join once the feature
-        // level is raised.
+        // Don't raise the feature level until all expected members have joined. A missing member may run an older
+        // release, and could not join at a higher level.
         if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return None;
         }

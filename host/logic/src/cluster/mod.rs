@@ -77,7 +77,7 @@ pub const DEFAULT_KEYSPACE: &str = "default";
 pub struct State {
     /// Random id of the cluster, chosen at bootstrap. Zero before bootstrap.
     pub cluster: u128,
-    /// The configuration number. It rises with every change that owners or coordinators must agree on.
+    /// The version of the cluster configuration. It rises with every change that owners or coordinators must agree on.
     pub epoch: Epoch,
     /// The ring has 2^`partition_bits` partitions (Q). Fixed at bootstrap.
     pub partition_bits: u8,
@@ -92,7 +92,8 @@ pub struct State {
     pub changes: u64,
     /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
     pub requested_changes: u64,
-    /// The value of [`Self::requested_changes`] for which the latest ring was computed.
+    /// Number of requests for a new ring ([`Self::requested_changes`]) that the latest computed ring takes into
+    /// account.
     pub planned_changes: u64,
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
@@ -178,18 +179,18 @@ pub enum Entry {
     /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
     /// it.
     Begin {
-        /// The value of [`State::requested_changes`] when the ring was computed.
+        /// Number of requests for a new ring ([`State::requested_changes`]) that this ring takes into account.
         requested_changes: u64,
         ring: Ring,
     },
     /// A new owner has fetched these partitions. Reads of a partition switch over when all its new owners have it.
     Hold {
-        /// The [`Change::id`] of the change that moves the partitions.
+        /// The sequence number ([`Change::id`]) of the ring or replication change that moves the partitions.
         change: u64,
         node: NodeId,
         partitions: Vec<PartitionId>,
     },
-    /// A member reports that it has applied the last switch of owners in a ring or replication change.
+    /// A member reports that it has applied the log entry that switched the last moving partition to its new owners.
     Seen {
         /// The [`Change::id`] of the ring or replication change that the member reports on.
         change: u64,
@@ -197,7 +198,8 @@ pub enum Entry {
     },
     /// Removes a leaving member that owns no partition and has transferred all its data.
     Left { node: NodeId },
-    /// Wraps a log entry with its author and time, for `mks epoch`. `plain.rs` finds this variant by its name.
+    /// Wraps a log entry with its author and time, for `mks epoch`. Do not rename this variant: the deserializer in
+    /// `plain.rs` finds it by name.
     Signed {
         /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
         who: String,
@@ -239,18 +241,19 @@ pub enum Entry {
         node: NodeId,
         /// The incarnation of the reporting node. A report from before a restart is refused.
         incarnation: Incarnation,
-        /// The last epoch without pending writes or hints, and a clock below all the member's timestamps of later
-        /// epochs.
+        /// The last epoch up to which the member has no write or hint pending. Also has a lower bound for the
+        /// timestamps that the member uses in later epochs.
         watermark: Watermark,
     },
-    /// An owner reports to tombstone GC that it has all records of these partitions that the other owners had when the
-    /// epoch `closed` stopped accepting writes.
+    /// An owner reports to tombstone GC that these partitions are in sync up to the epoch `closed`. The owner has every
+    /// record that the other owners had when that epoch stopped accepting writes.
     Confirm {
         node: NodeId,
-        /// The latest epoch that accepted no more writes when the owner compared its partitions with the other owners.
+        /// The epoch up to which the partitions are in sync. This epoch had stopped accepting writes before the owner
+        /// compared its data with the other owners.
         closed: Epoch,
-        /// The value of [`State::changes`] when the owner compared its partitions. A later ring change voids the
-        /// report.
+        /// Number of ring or replication changes ([`State::changes`]) when the owner compared its data with the other
+        /// owners. The report is refused if another change has begun since.
         changes: u64,
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
@@ -258,7 +261,8 @@ pub enum Entry {
     /// A node has deleted its data of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// The value of [`State::changes`] when the node checked its disk. A later ring change voids the report.
+        /// Number of ring or replication changes ([`State::changes`]) when the node checked its disk for data that it
+        /// does not own. The report is refused if another change has begun since.
         changes: u64,
     },
     /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
@@ -272,7 +276,8 @@ pub enum Entry {
     },
     /// Begins the transition of keyspaces to their requested N, R and W ([`State::wanted`]). The leader proposes it.
     BeginCopies {
-        /// The value of [`State::changes`] when the leader made this entry.
+        /// Number of ring or replication changes ([`State::changes`]) when the leader made this entry. The entry is
+        /// refused if another change has begun since.
         changes: u64,
     },
     /// Like [`Entry::AlterKeyspace`], but valid only if the operator's dry run is still current.
@@ -282,7 +287,8 @@ pub enum Entry {
         seen: Epoch,
     },
     // Later releases add entries here, at the end, and propose them only once the cluster has the required level.
-    /// Raises the cluster's feature level. Refused if a member has joined or restarted since the leader polled them.
+    /// Raises the cluster's feature level. Refused if a member has joined or restarted since the leader checked which
+    /// level each member supports.
     Level {
         level: u32,
         /// The members that support the new feature level, each with the id of its current start (boot id).
@@ -358,8 +364,8 @@ impl State {
         self.ring.is_none().then(|| (u32::try_from(self.members.len()).unwrap_or(u32::MAX), self.expect))
     }
 
-    /// Number of owners per partition in the ring. Before the first ring exists: the number that the joined members
-    /// allow.
+    /// Number of owners per partition in the ring. Before the first ring exists, this is the number of members, up to
+    /// [`RING_WIDTH_MAX`].
     #[must_use]
     pub fn ring_width(&self) -> u8 {
         self.ring.as_ref().map_or_else(
@@ -468,7 +474,7 @@ impl State {
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
-            // `apply` has unwrapped the outer entry, and signed entries must not be nested.
+            // `apply` has already removed one `Signed` wrapper, so this is a nested wrapper, which is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }
     }

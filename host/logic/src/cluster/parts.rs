@@ -60,11 +60,11 @@ impl Copies {
         self.r + self.w > self.n
     }
 
-    /// Whether nodes can switch to the settings `then` one by one, without coordination: N stays, and R and W don't
-    /// grow.
+    /// Whether nodes can switch to the replication settings `then` without coordination. That requires the same N, and
+    /// no larger R or W.
     ///
-    /// Raising W needs coordination, because earlier writes may be on fewer owners. Raising R does too, because a
-    /// lagging node still reads with the old R. That node would miss writes once W is lowered.
+    /// A larger W needs coordination, because earlier writes may be on fewer owners. A larger R needs coordination,
+    /// because a lagging node still reads with the old R. If W were lowered next, that node would miss writes.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
@@ -154,8 +154,9 @@ impl Keyspace {
         self.purges() || self.causal && !self.typed()
     }
 
-    /// Whether tombstone GC applies to the keyspace. It needs last write wins (`lww`), where a tombstone hides only
-    /// versions with earlier timestamps. A plugin can't pass for `lww`, because a plugin's name includes a version.
+    /// Whether tombstone GC applies to the keyspace. GC requires the resolver `lww` (last write wins), under which a
+    /// tombstone hides only versions with earlier timestamps. Comparing the name is safe, because a plugin's name
+    /// includes a version and so is never `lww`.
     #[must_use]
     pub fn purges(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
@@ -185,12 +186,13 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        // Data types can't have a TTL: a value that expired on one owner could return in a state that was derived from
-        // it.
+        // Data types can't have a TTL. A value could expire on one owner, and then reappear through a CRDT state that
+        // was derived from that value.
         if self.typed() && (!self.causal || ttl_ms != 0) {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }
-        // Without a causal context, a client's write of the merged value could not replace the siblings.
+        // A client replaces siblings by writing the merged value back with a causal context. Only causal keyspaces have
+        // such contexts.
         if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",

@@ -53,8 +53,8 @@ impl State {
         Ok(self.compare((self.latest_ring()?, copies), (&then.solve()?, copies)))
     }
 
-    /// Dry-runs a new definition of a keyspace, and counts the moves of this keyspace alone. If the new N needs a ring
-    /// with more owners per partition, the result includes that ring change.
+    /// Computes which partitions would move if a keyspace got a new definition. Other keyspaces are not counted. If the
+    /// new N needs a ring with more owners per partition, the result includes that ring change.
     ///
     /// # Errors
     /// The [`Refusal`] that the epoch log would return for the definition.

@@ -34,7 +34,7 @@ pub struct Plugin {
     pub role: Role,
     /// The members that have fetched, validated and compiled the plugin.
     pub holders: BTreeSet<NodeId>,
-    /// The epoch from which keyspaces may use the plugin, because all living members had fetched it.
+    /// The epoch from which keyspaces may use the plugin. `None` until all living members have fetched the plugin.
     pub armed: Option<Epoch>,
     /// Present while the plugin is stopped on all nodes because of a failure.
     pub quarantine: Option<Quarantine>,
@@ -239,15 +239,17 @@ impl State {
         Ok(())
     }
 
-    /// Returns the keyspace definition with its `quarantined` flag set from the plugin's state, whatever was proposed.
+    /// Returns a copy of a keyspace definition whose `quarantined` flag shows whether its plugin is in quarantine. The
+    /// flag in the given definition is ignored.
     pub(super) fn with_quarantine_flag(&self, keyspace: &Keyspace) -> Keyspace {
         let plugin = self.plugins.get(&keyspace.resolver_hash);
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
 
-    /// Lets keyspaces use the plugins that all living members have fetched (arms them), and returns their names.
+    /// Lets keyspaces use each plugin that all living members have fetched. Returns the names of the plugins that
+    /// became usable.
     ///
-    /// A plugin becomes ready when the last member reports it, or when a member that lacks it leaves.
+    /// A plugin becomes usable when the last member that lacked the plugin either fetches it or leaves the cluster.
     pub(super) fn arm_plugins(&mut self) -> Vec<String> {
         let gone = |plugin: &Plugin| plugin.holders.iter().any(|node| !self.members.contains_key(node));
         if self.plugins.values().any(gone) {

@@ -253,7 +253,8 @@ impl Ring {
         self.diff_of(next, u8::MAX)
     }
 
-    /// Like [`Self::diff`], but compares only the first `n` owners. A reordering counts if it changes that set.
+    /// The partitions whose first `n` owners differ between this ring and `next`. The order among those `n` owners is
+    /// ignored.
     pub fn diff_of<'a>(&'a self, next: &'a Self, n: u8) -> impl Iterator<Item = Move> + 'a {
         let partitions = self.partitions().max(next.partitions());
         (0..partitions).filter_map(move |p| {

@@ -107,7 +107,8 @@ impl Access {
             AccessChange::Revoke(role, grants) => {
                 check_own_role(role)?;
                 let held = self.roles.get_mut(role).ok_or_else(|| unknown("role", role))?;
-                // Revoking `read:a` from a role with `read:*` must not look like a success.
+                // Fail unless the role lists each revoked grant literally. Otherwise revoking `read:a` from a role with
+                // `read:*` would report success, although the role could still read the keyspace `a`.
                 remove_all(held, grants, &format!("role {role}"))?;
             }
             AccessChange::RemoveRole(role) => {

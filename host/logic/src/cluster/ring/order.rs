@@ -1,4 +1,4 @@
-//! Orders each partition's list of owners, so that every node gets a fair share of first places, second places, etc.
+//! Orders each partition's list of owners, so that every node is first, second, etc. in its fair share of the lists.
 
 use super::Ring;
 use super::share::Layout;
@@ -17,8 +17,11 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
     }
 }
 
-/// How often each node should be at each position of the owner lists, indexed by `node * width + position`. `quotas`
-/// has each node's total over all positions, and `column` the current counts per position.
+/// Computes in how many partitions each node should be the first owner, the second owner, and so on. The result is
+/// indexed by `node * width + position`.
+///
+/// `quotas` has the number of partitions that each node should own in total. `column` has the current counts, indexed
+/// like the result.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -54,7 +57,8 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// The state for balancing one position of all owner lists. Later positions are final, and earlier ones can be swapped.
+/// The state for spreading one position of the partitions' owner lists (such as the third owner) fairly over the nodes.
+/// Owners at later positions are final. Owners at earlier positions can still be swapped.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
@@ -78,16 +82,16 @@ impl<'a> Column<'a> {
         self.held[node as usize].len() as u64
     }
 
-    /// Balances one position of the owner lists: swaps owners along shortest augmenting paths, from nodes that have the
-    /// position too often to nodes that have it too rarely.
+    /// Spreads one position of the owner lists fairly over the nodes. Swaps owners along shortest augmenting paths,
+    /// from nodes above their quota for this position to nodes below their quota.
     fn balance(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
             while self.load(node) > self.quotas[node as usize] && self.augment(node) {}
         }
     }
 
-    /// Reduces by one how often the node `start` has the position being balanced. It uses a chain of swaps that ends at
-    /// a node below its quota, and returns `false` if there is no such chain.
+    /// Moves the node `start` out of the list position being balanced, in one partition. Uses a chain of owner swaps
+    /// that ends at a node below its quota. Returns `false` if there is no such chain.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -115,8 +119,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The owners of partition `p` that can swap into the position being balanced. They come earlier in the list, and
-    /// the swap keeps the first N owners spread over zones, for every N.
+    /// The owners of partition `p` that may swap into the list position being balanced. Such an owner must come earlier
+    /// in the partition's owner list. The swap must keep the first N owners spread over zones, for every N.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -127,7 +131,8 @@ impl<'a> Column<'a> {
             .map(move |i| row[i])
     }
 
-    /// Swaps two owners in the list of partition `p`: `node` takes the position being balanced, which `from` had.
+    /// Swaps the nodes `node` and `from` in the owner list of partition `p`. This moves `node` to the list position
+    /// being balanced.
     fn swap(&mut self, p: u32, node: u32, from: u32) {
         let start = p as usize * self.layout.width;
         let row = &mut self.table[start..start + self.layout.width];
