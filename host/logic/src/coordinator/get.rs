@@ -79,7 +79,7 @@ impl Owner {
         }
     }
 
-    /// Whether the coordinator still waits for this owner's answer to a request for `want`.
+    /// Whether the coordinator still waits for this owner to send what `want` names: the record or its digest.
     fn is_pending(&self, want: Want) -> bool {
         let open = match self.response {
             Response::Nothing => true,
@@ -272,8 +272,8 @@ impl ReadOp {
                 owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // An owner's newer epoch is seen here only after the client got its reply. Before that, it restarts the
-            // read.
+            // Only a late answer reaches this arm. If an owner reports a newer epoch before the client has its reply,
+            // the coordinator restarts the read instead.
             ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.response = Response::Refused;

@@ -48,10 +48,10 @@ struct Owner {
     lost: bool,
 }
 
-/// Selects the keys of a page that is read for a watcher.
+/// Selects which keys a range read returns when it serves a client's watch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
-    /// All existing keys.
+    /// Selects all existing keys.
     Existing,
     /// Selects the keys that were written or deleted after the given epoch.
     After(Epoch),
@@ -89,7 +89,7 @@ pub struct ListOp {
 #[derive(Clone, Debug)]
 pub struct Found {
     pub engine_key: Bytes,
-    /// The key as the client would see it, before the keyspace's plugin has processed its values.
+    /// The key and its values in the form for the client. The keyspace's plugin has not processed the values yet.
     pub listed: Listed,
 }
 
@@ -172,8 +172,8 @@ impl ListOp {
         self
     }
 
-    /// Restricts the read to the keys that a watch needs. The first owner supplies the watch's changes, so it must
-    /// answer.
+    /// Restricts the read to the keys that a watch needs. The first owner in the read's list is the source of the
+    /// watch's changes, so that owner's answer is required.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -185,8 +185,8 @@ impl ListOp {
         matches!(self.watched, Some(Watched::After(_) | Watched::Keys(_)))
     }
 
-    /// Carries over the results and counters of the read `before`, to keep filling its page from the rest of the key
-    /// range.
+    /// Takes over the results and counters of the previous read, `before`. This read then fills the same page of
+    /// results from the rest of the key range.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
         let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
@@ -252,7 +252,8 @@ impl ListOp {
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // The first owner to answer may lack many records, so the other owners may return up to `records_max`.
+            // The first owner to answer may lack many records. So the later owners get the full record limit,
+            // `records_max`.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),

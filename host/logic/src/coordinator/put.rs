@@ -31,8 +31,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// How often the coordinator resends a write that owners reject as stale, asking them to merge it, before it chooses a
-/// new timestamp.
+/// Maximum number of times that the coordinator asks owners to merge a write that they rejected as stale. After that,
+/// the coordinator chooses a new timestamp.
 const MERGES_MAX: u8 = 8;
 
 /// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
@@ -74,8 +74,9 @@ impl ReplicaSet {
         let owners = placement.all();
         let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // The ordering quorum is a majority that also overlaps every write quorum. So if an acknowledged write has a
-        // later timestamp, at least one of these owners reports it.
+        // The ordering quorum is the number of owners that make a write's timestamp final. It is a majority, and
+        // overlaps every write quorum. So if an acknowledged write has a later timestamp, an owner in the ordering
+        // quorum reports that timestamp.
         let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -136,7 +137,7 @@ pub struct WriteOp {
     tally: Tally,
     /// How many old and new owners must store the write before the coordinator may no longer change its timestamp.
     ordering: [u8; 2],
-    /// How often owners have rejected the timestamp of the current attempt as stale. See [`MERGES_MAX`].
+    /// The number of answers that rejected the current attempt's timestamp as stale. See [`MERGES_MAX`].
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -171,7 +172,7 @@ pub enum Next {
 }
 
 impl WriteOp {
-    /// Creates the state for a write of `version`, which replaces the versions in the accompanying context.
+    /// Creates the state for a write of `version`. The write replaces the versions whose dots are in `superseded`.
     #[must_use]
     pub fn new(
         key: Key,
@@ -274,8 +275,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// The dot, timestamp and expiry that a retry of this write must reuse. A data type operation that an earlier
-    /// attempt applied keeps that attempt's dot, even if this attempt allocated none.
+    /// The dot, timestamp and expiry that a retry of this write must reuse. If an earlier attempt already applied this
+    /// data type operation, the dot is that of the earlier attempt.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity = WriteIdentity { ordered: self.is_ordered(), ..WriteIdentity::of(&self.version) };
@@ -316,7 +317,7 @@ impl WriteOp {
         if not_applicable || self.tally.verdict() != Verdict::Pending {
             return chosen;
         }
-        // Find the owners that count towards the quorum or may still do so, directly or through a fallback node.
+        // Find the owners that have acknowledged or may still acknowledge, directly or through a fallback node.
         let (mut slots, mut spread) = (0u16, self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
             let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
@@ -415,9 +416,9 @@ impl WriteOp {
                 return Next::Done(Err(self.no_dot_error(*refused)));
             }
             WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
-            // A stale timestamp is not an acknowledgement. If the later write was acknowledged, every write quorum
-            // includes an owner that reports it. So an attempt that succeeds is later than all writes acknowledged
-            // before it began.
+            // A rejection for a stale timestamp must not count as an acknowledgement. If a write with a later timestamp
+            // was acknowledged, some owner in every write quorum rejects this attempt. So a successful attempt has a
+            // later timestamp than all writes that were acknowledged before the attempt began.
             WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
@@ -450,7 +451,7 @@ impl WriteOp {
                 self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // For the safety of tombstone GC, the fallback node accepts only hints with a timestamp above `latest`.
+            // The fallback node has promised tombstone GC to accept only hints with a timestamp above `latest`.
             WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }

@@ -205,7 +205,8 @@ impl Tally {
         let taken = self.acked | self.hinted;
         let hopeless = self.refused & !taken;
         let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
-        // A spare fallback node may be in any zone, so ignore the zone requirement while one is left.
+        // An unused fallback node could supply a missing zone. So ignore the zone requirement while such a node is
+        // left.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
         let reachable = |(set, needed): (u16, u8)| {
             let spare = ((hopeless & set).count_ones() as u8).min(self.spare);
@@ -227,7 +228,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Compares the tally with a plain list of answers as the model.
+        /// Checks the quorum tally against a reference model that counts a plain list of answers.
         #[test]
         fn the_verdict_matches_a_naive_count(
             owners in 1usize..=7,

@@ -125,7 +125,8 @@ impl RetryCache {
         }
     }
 
-    /// Whether the cache shows that a data type operation was applied: it succeeded, or it was allocated a dot.
+    /// Whether the cache shows that a data type operation was applied. The proof is a cached success or an allocated
+    /// dot.
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
@@ -140,8 +141,8 @@ impl RetryCache {
         self.known.contains_key(&request)
     }
 
-    /// Records the outcome of a write. After a success, a retry gets the same reply. After an error, a retry reuses
-    /// `identity`.
+    /// Records the outcome of a write. After a success, a retry gets the same reply. After an error, a retry reuses the
+    /// write's dot and timestamp, which are in `identity`.
     pub fn end(&mut self, request: RequestId, identity: WriteIdentity, reply: &Reply) {
         let Some((_, outcome)) = self.known.get_mut(&request) else { return };
         *outcome = match reply.clone() {
@@ -177,7 +178,7 @@ impl ForwardedOps {
         self.known.get(&request).copied()
     }
 
-    /// Removes a request that no owner has applied.
+    /// Forgets to which owner a request was forwarded. Call this only if no owner has applied the request.
     pub fn forget(&mut self, request: RequestId) {
         if self.known.remove(&request).is_some() {
             self.order.retain(|known| *known != request);

@@ -13,7 +13,8 @@ use alloc::vec::Vec;
 
 /// Maximum number of pages that one watch reads at the same time.
 const READS_MAX: usize = 8;
-/// How often a watch of several partitions sends a resume token. It is rare because its size grows with the partitions.
+/// The interval between the resume tokens of a watch of several partitions. The interval is long because a token grows
+/// with the number of partitions.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
 /// After this idle time, a watch sends a resume token for the changes that it has sent without one.
 const TOKEN_AFTER_QUIET_US: u64 = 100_000;
@@ -31,7 +32,7 @@ pub struct Notice {
     /// Whether the watch has caught up: an owner reports each partition's changes, and the client has all existing keys
     /// that it requested.
     pub live: bool,
-    /// The message carries a resume token: the cursors of [`Subscription::polls`] at this moment.
+    /// Whether the message carries a resume token. The token holds the current cursor of each watched partition.
     pub has_token: bool,
 }
 
@@ -39,7 +40,7 @@ pub struct Notice {
 #[derive(Debug)]
 pub struct Subscription {
     polls: Vec<Poll>,
-    /// The indexes of the partitions that have unread changes, and whose read request is not sent yet.
+    /// The indexes of the partitions that have unread changes and still need a read request.
     due: VecDeque<usize>,
     /// The number of sent polls that read changes. Polls that wait for a change are not counted.
     reads: usize,
@@ -75,8 +76,8 @@ impl Subscription {
         self.reads < READS_MAX && !self.due.is_empty()
     }
 
-    /// The index of the next poll that reads changes. The caller must send it, and pass its answer to
-    /// [`Self::answered`].
+    /// Picks the next partition whose changes are to be read, and returns the index of its poll. The caller must send
+    /// that poll, and pass the answer to [`Self::answered`].
     pub fn next_read(&mut self) -> Option<usize> {
         let index = self.due.pop_front_if(|_| self.reads < READS_MAX)?;
         self.reads += 1;
@@ -95,16 +96,16 @@ impl Subscription {
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if more && poll.cursor.pass.is_some() {
-            // Each unfinished read of all keys of a partition enlarges the resume token, so finish it before starting
-            // another.
+            // A partition whose full listing is unfinished takes extra space in the resume token. So finish this
+            // listing before starting another.
             self.due.push_front(index);
         } else if more {
             self.due.push_back(index);
         }
         let was_live = self.live;
         self.live = poll.cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
-        // After the client must discard a partition's keys, or the partition is read from another owner, earlier resume
-        // tokens no longer match the client's state.
+        // Send a new resume token if the client must discard a partition's keys, or if the partition is now read from
+        // another owner. In both cases, earlier tokens no longer match the client's state.
         let needs_token =
             reset || changed_owner || self.live != was_live || now_us >= self.last_token_us + TOKEN_PERIOD_US;
         if changes.is_empty() && !needs_token {
@@ -151,7 +152,7 @@ mod tests {
         Subscription::new((0..partitions).map(poll).collect(), 0)
     }
 
-    /// An answer from `owner` with no more changes to read.
+    /// Builds a poll answer from `owner` that has `changes` changed keys and leaves no change unread.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };

@@ -133,8 +133,8 @@ pub trait Digests: Send + Sync {
     /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// The bucket digests of the records that `range` selects. Returns `None` if records newer than the range's epoch
-    /// are stored, because the digests of the requested epochs may then be merged with others.
+    /// The bucket digests of the records that `range` selects. Returns `None` if this node stores records of an epoch
+    /// after the range's epoch. The requested epochs may then no longer have separate digests.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
@@ -146,15 +146,14 @@ pub trait Digests: Send + Sync {
         records: &BTreeMap<(KeyspaceId, Epoch), u128>,
     ) -> Vec<Delta>;
 
-    /// The partitions that have records, each paired with the replication factors of the keyspaces that have records
-    /// there.
+    /// The distinct (partition, replication factor) pairs for which this node stores records.
     fn held(&self) -> Vec<(PartitionId, u8)>;
 
     /// The first bucket from `bucket` on in which the keyspace has records.
     fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
 
-    /// The first partition that has digests of a dropped keyspace. A keyspace counts as dropped if it is unknown and
-    /// its id is below `next`.
+    /// The first partition that has digests of a dropped keyspace. `next` is the next keyspace id to be assigned, so an
+    /// unknown keyspace with a lower id was dropped.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
     /// The buckets within `buckets` whose digests differ from `records`, the digests recomputed from the store.
@@ -258,7 +257,8 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // The bucket index need not be hashed in: each version's hash covers its key, which determines the bucket.
+    // A plain sum suffices, without the bucket indexes. Each version's hash covers its key, and the key determines the
+    // bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

@@ -13,7 +13,8 @@
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// The value of `trusted_from` between a data loss and the next allocation of a dot.
+/// Marks that no stored dot counter is safe to continue from. It applies from a data loss until the next dot is
+/// allocated.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
@@ -25,8 +26,8 @@ pub struct DotAllocator {
 }
 
 impl DotAllocator {
-    /// Notes that records were lost, dropped, or restored from other owners. Scrub and partition drops must call this
-    /// before the next write.
+    /// Notes that records were lost, dropped, or restored from other owners. Code that scrubs or drops records must
+    /// call this before the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }
@@ -51,8 +52,9 @@ impl DotAllocator {
 
     /// Returns the actor id under which this node updates CRDT states. Call it after [`Self::next`].
     ///
-    /// A CRDT requires that an actor's state contains all earlier updates of that actor, which may be false after a
-    /// data loss. So after a loss the id is the clock of the next allocation, which is far above every incarnation.
+    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A data loss may break this
+    /// rule, so the node then needs a new actor id. The new id is the node's clock at the first dot allocation after
+    /// the loss. That value is far above every incarnation, so the ids can't collide.
     #[must_use]
     pub fn actor(&self, incarnation: Incarnation) -> Incarnation {
         match self.trusted_from.load(Ordering::Acquire) {
@@ -79,7 +81,7 @@ mod tests {
                 clock += pause;
                 if what == 0 {
                     dots.mark_lost();
-                    // The record is restored from an owner that has only a prefix of the dots, possibly empty.
+                    // Simulate a restore from another owner, which has only the oldest of the allocated dots, or none.
                     let upto = back_to.index(allocated.len() + 1);
                     known = allocated[..upto].iter().copied().max();
                     continue;

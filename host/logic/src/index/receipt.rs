@@ -32,7 +32,7 @@ const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
 
-/// For each deduplication receipt that a commit adds, it checks this many stored receipts for expiry.
+/// The number of stored deduplication receipts that a commit checks for expiry, per receipt that the commit adds.
 const SCAN_FACTOR: usize = 4;
 
 /// Identifies an operation on every node: a hash of the request id, the key and the operation.
@@ -55,7 +55,7 @@ impl ReceiptId {
     }
 }
 
-/// Proof that a replica has stored an operation.
+/// Proof that a replica has stored the result of a data type operation. It keeps a retry from being applied twice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub id: ReceiptId,

@@ -29,7 +29,7 @@ impl Span {
         (self.node, self.incarnation)
     }
 
-    /// Whether `next` overlaps this span or directly follows it. `next` must not sort before this span.
+    /// Whether the span `next` overlaps this span or starts right after its end. `next` must not sort before this span.
     fn adjoins(&self, next: &Self) -> bool {
         self.actor() == next.actor() && next.first <= self.last.saturating_add(1)
     }
@@ -158,7 +158,8 @@ impl Context {
     /// Decodes a context from the front of `bytes`. Accepts only the canonical form that [`Self::encode`] produces.
     ///
     /// # Errors
-    /// [`MalformedContext`] for any other bytes. No input causes a panic or an allocation beyond its own size.
+    /// [`MalformedContext`] if the bytes are not in that form. Decoding never panics, and never allocates more than the
+    /// size of the input.
     pub fn decode(bytes: &mut Bytes) -> Result<Self, MalformedContext> {
         let mut spans: Vec<Span> = Vec::new();
         for _ in 0..get_varint(bytes)? {

@@ -312,7 +312,7 @@ mod tests {
         })
     }
 
-    /// Builds one record for each write of a key. Write `i` has read the earlier writes that `seen[i]` selects.
+    /// Builds one record for each write of a key. `seen[i]` selects the earlier writes that write `i` supersedes.
     fn causal(seen: &[Vec<prop::sample::Index>]) -> Vec<Record> {
         let version = |i: u64| Version {
             dot: Dot { node: NodeId(1 + i % 3), incarnation: Incarnation(1), counter: 10 + i },

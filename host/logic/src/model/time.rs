@@ -71,7 +71,7 @@ pub struct Clocks {
 }
 
 impl From<Hlc> for Clocks {
-    /// Older releases send only their hybrid clock, so its physical part serves as their wall clock.
+    /// Nodes of older releases send no wall clock. The physical part of their hybrid clock is used instead.
     fn from(hybrid: Hlc) -> Self {
         Self { hybrid, wall_ms: hybrid.ms() }
     }
@@ -97,7 +97,8 @@ impl Clock {
         self.latest
     }
 
-    /// Advances the clock to another node's timestamp, unless that is more than `ahead_max_ms` ahead of the wall clock.
+    /// Advances the clock to another node's timestamp. Ignores a timestamp that is more than `ahead_max_ms` ahead of
+    /// this node's wall clock.
     pub fn observe(&mut self, seen: Hlc, now: Now, ahead_max_ms: u64) {
         if seen.ms().saturating_sub(now.wall_ms) <= ahead_max_ms {
             self.advance_to(seen);

@@ -246,8 +246,8 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Assigns the partition copies that have no owner to nodes below their quota. It first tries nodes that also need
-    /// more of that position in the owner lists.
+    /// Assigns each partition copy that has no owner to a node below its quota. Each position in the owner lists (first
+    /// owner, second owner, ...) is balanced too: nodes that hold the copy's position too rarely are tried first.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Fractional bits of a node's fixed-point share of the partitions. Integers give the same result on every node.
 const SHARE_BITS: u32 = 32;
-/// A share's fixed-point fraction below this value is ignored, as a rounding error of the water-filling search.
+/// The rounding error allowed in a fixed-point share of the partitions. A smaller fractional part is ignored.
 const SHARE_NOISE: u64 = 1 << 12;
 /// Fractional bits of the water-filling level (partitions per unit of weight). Multiplying the level by a weight
 /// magnifies its error, so it has more bits than a share.
@@ -102,7 +102,8 @@ impl Layout {
         self.zone_of[node as usize] as usize
     }
 
-    /// How many of a partition's first `prefix` owners each zone must and may have, for the most even spread.
+    /// The minimum and maximum number of owners per zone, counting only a partition's first `prefix` owners. These
+    /// limits give the most even spread over zones.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
         let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
@@ -138,8 +139,8 @@ impl Layout {
 
     /// The number of partitions in which each node should be among the first `prefix` owners.
     ///
-    /// `kept` has each node's current count, which decides which nodes are rounded up. `max` limits each node to its
-    /// quota for a longer prefix, if that is known.
+    /// `kept` has each node's current number of such partitions, which decides whose share is rounded up. `max`, if
+    /// known, has each node's upper limit: the node's quota for a larger `prefix`.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);

@@ -16,7 +16,7 @@ fn change(state: &mut State, change: Change) -> Result<(), Refusal> {
     state.apply(&Entry::Access { author: Credential::Root, change: Box::new(change) }).map(drop)
 }
 
-/// A cluster in which `ada` has a role `own` with these grants.
+/// A cluster with a user "ada", whose role "own" has the permissions in `grants`.
 fn granting(grants: &str) -> State {
     let mut state = State { cluster: 1, level: ACCESS_LEVEL, ..State::default() };
     change(&mut state, Change::Grant("own".into(), set(grants))).unwrap();

@@ -156,7 +156,8 @@ fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     check_removed(&state);
 }
 
-/// A member that was declared dead may still run, and form a read quorum of the old ring with another lagging member.
+/// A member that was declared dead may still be running with the old ring. Together with a second member that also uses
+/// the old ring, the dead member could form a read quorum.
 #[test]
 fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
@@ -325,14 +326,15 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     let is_refused = |state: &State, entry: &Entry| {
         assert_eq!(state.clone().apply(entry), Err(Refusal::RolledBack { node: NodeId(1) }), "{entry:?}");
     };
-    // Boot ids 13 and 14 were never admitted. Boot id 15 was, but the data directory had not recorded that at boot 16.
+    // The node starts several times, each time with a new boot id. The cluster never admits boots 13 and 14. It admits
+    // boot 15, but the node has not stored that admission when boot 16 starts.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // However often an old copy of the data directory is started, its list of boot ids never contains 16.
+    // An old copy of the data directory never lists the latest boot id (16), no matter how many times it is started.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // Boot 16 reports to tombstone GC that its writes up to epoch 30 have ended. An earlier copy of the data directory
-    // may lack tombstones that other nodes have since purged.
+    // The node reports to tombstone GC that its writes up to epoch 30 have ended. A copy of the data directory from
+    // before that report may lack tombstones that other nodes have since purged.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -108,7 +108,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // The next change of N, R or W will assume that W owners have each write, so check that too.
+                // The next change of N, R or W assumes that each write is on W owners. Check that assumption too.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -152,7 +152,8 @@ fn new_quorums_requested_during_a_change_of_n_get_their_own_change() {
     assert_eq!((has(&state), state.due()), ((3, 1, 3), None));
 }
 
-/// A node that has not applied the change reads from one owner. A write with W = 2 of 3 may have missed that owner.
+/// A keyspace changes from R = 1, W = 3 to R = 2, W = 2. A node with the old settings still reads from one owner, and a
+/// write with the new W may have missed that owner.
 #[test]
 fn a_lower_w_waits_until_no_owner_serves_reads_with_the_old_r() {
     let mut state = formed();
@@ -209,8 +210,8 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert!(state.change.is_some(), "the change that lowers R continues");
 }
 
-/// A node that has missed any series of immediate changes of R and W still reads every acknowledged write, provided
-/// that the quorums in force have R + W > N.
+/// Some changes of R and W take effect immediately. A node that has missed any number of these changes still reads
+/// every acknowledged write, provided that the current settings have R + W > N.
 #[test]
 fn no_series_of_alters_breaks_the_reads_of_an_outdated_node() {
     let all = || (1..=3).flat_map(|r| (1..=3).map(move |w| Copies { n: 3, r, w }));

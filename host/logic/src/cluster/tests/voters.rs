@@ -18,8 +18,8 @@ fn set_state(state: &mut State, node: u64, member_state: MemberState) {
     state.members.get_mut(&NodeId(node)).unwrap().state = member_state;
 }
 
-/// The Raft voters that the leader selects if every node responds and the nodes in `follows` have caught up with the
-/// log.
+/// The Raft voters that the leader selects if every node responds. `follows` lists the nodes that have caught up with
+/// the log.
 fn next(voting: &[u64], zones: &[&str], follows: &[u64]) -> Option<BTreeSet<NodeId>> {
     in_zones(zones).next_voters(&set(voting), |node| follows.contains(&node.0), |_| true)
 }

@@ -57,14 +57,14 @@ impl Page {
         }
     }
 
-    /// The epoch under which the digests of `epoch` are kept: `epoch` itself if it is one of the latest two, otherwise
-    /// 0.
+    /// The epoch number under which the digests of `epoch` are stored. The latest two epochs use their own numbers. All
+    /// older epochs are summed under epoch 0.
     pub(super) fn part_of(&self, epoch: Epoch) -> Epoch {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds to `into` the digests of the epochs that `age` selects relative to `current`. Returns false if there are
-    /// digests newer than `current`, because the selected epochs may then be merged with others.
+    /// Adds to `into` the digests of the epochs that `age` selects, counted back from the epoch `current`. Returns
+    /// false if an epoch after `current` has digests. The selected epochs may then no longer have separate digests.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -80,7 +80,8 @@ impl Page {
         true
     }
 
-    /// The digests by epoch, in their stored order: first the sum of all old epochs as epoch 0, then the latest epochs.
+    /// The digests by epoch, in storage order. The sum of all old epochs comes first, labelled epoch 0. The latest
+    /// epochs follow.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()

@@ -85,8 +85,8 @@ impl DigestTable {
         }
         let Some(mut table) = recompute_with_progress(store, copies, progress)? else { return Ok(None) };
         (table.next, table.trimmed) = (1, 1);
-        // Invalid digests must be deleted even if there are no records. Otherwise later commits would be mixed with
-        // them.
+        // Delete invalid digests even if the store has no records. Otherwise the invalid digests would be mixed with
+        // the digests of later commits.
         let mut is_left = false;
         store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |_, _| {
             is_left = true;
@@ -192,7 +192,7 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // The checkpoint includes only earlier commits, because the current commit may still fail.
+            // The checkpoint covers only the commits before the current commit, which may still fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
             credit = left;
@@ -238,8 +238,8 @@ impl DigestTable {
         }
     }
 
-    /// The bucket digests of the records that `range` selects. Returns `None` if records newer than the range's epoch
-    /// are stored, because the digests of the requested epochs may then be merged with others.
+    /// The bucket digests of the records that `range` selects. Returns `None` if this node stores records of an epoch
+    /// after the range's epoch. The requested epochs may then no longer have separate digests.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();
@@ -252,7 +252,8 @@ impl DigestTable {
         Some(digests)
     }
 
-    /// Returns the deltas that make a bucket's digests equal to `records`, the recomputed digests.
+    /// Returns the deltas that correct a bucket's digests. `records` has the correct digests, recomputed from the
+    /// store.
     #[must_use]
     pub fn corrections(
         &self,
@@ -276,7 +277,7 @@ impl DigestTable {
         changed.map(|((keyspace, epoch), digest)| Delta { partition, keyspace, bucket, epoch, digest }).collect()
     }
 
-    /// The partitions that have records, each paired with the replication factors of its keyspaces.
+    /// The distinct (partition, replication factor) pairs for which this node stores records.
     #[must_use]
     pub fn held(&self) -> Vec<(PartitionId, u8)> {
         let held = self.pages.iter().filter(|(_, page)| page.has_records()).map(|(id, _)| *id);
@@ -298,7 +299,8 @@ impl DigestTable {
         left.map(|((partition, _), _)| *partition)
     }
 
-    /// The buckets within `buckets` whose digests differ from `records`, the recomputed digests.
+    /// Returns those of `buckets` whose digests are wrong. `records` has the correct digests, recomputed from the
+    /// store.
     #[must_use]
     pub fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16> {
         let mut found: Contributions = BTreeMap::new();

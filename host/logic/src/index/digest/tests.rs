@@ -138,7 +138,7 @@ proptest! {
         for group in reversed.chunks(cut) {
             let _ = merge_writes(many.ports(&FakeResolver::Work), group);
         }
-        // Conflict resolution does not depend on the order of writes, so the digests don't either.
+        // The digests must be equal for any order of the writes, because conflict resolution ignores that order.
         prop_assert!(one.digests(|digests| all(digests, 4)) == many.digests(|digests| all(digests, 4)));
     }
 
@@ -259,8 +259,8 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
         }
     }
     assert_matches_records(&disk, 5);
-    // The log also stays bounded under many small commits. Each counts as 4 digest changes: its own, plus 3 of
-    // overhead.
+    // The digest log also stays bounded under many small commits. A commit with one digest change counts as 4 changes,
+    // because a log entry has an overhead of 3.
     for i in 0..12_000u64 {
         let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }

@@ -45,7 +45,7 @@ struct Single {
     node: u32,
     incarnation: u32,
     epoch: u32,
-    /// 1 for a tombstone, else the size of the value plus 2.
+    /// The size of the value in bytes, plus 2. A tombstone is encoded as 1.
     size: NonZeroU32,
 }
 
@@ -201,8 +201,8 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts entries until at most `bytes` are in use. The newest entry moves into the freed position and `hand` skips
-    /// it, so the order is approximately FIFO.
+    /// Evicts entries until at most `bytes` are in use. The order is approximately FIFO: the newest entry moves into
+    /// the freed position, and the eviction cursor (`hand`) skips that position.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

@@ -1,7 +1,8 @@
 //! Schedules the tasks of a background activity.
 //!
-//! Each activity lists all its tasks, its agenda, in one function. The node's timer ([`next_wake`]) and the task that
-//! starts next ([`next_due`]) derive from that one list, so the node always wakes when a task is due.
+//! Each activity, such as scrub, has one function that lists all its tasks: the agenda. Both the node's timer
+//! ([`next_wake`]) and the choice of the next task ([`next_due`]) use the agenda. So the node always wakes when a task
+//! is due.
 
 use crate::model::time::MonoUs;
 

@@ -77,7 +77,7 @@ struct Running {
     /// Set if a partition move or tombstone GC started the comparison.
     purpose: Option<Purpose>,
     session: Session,
-    /// The number of versions in the last response that this node did not store.
+    /// The number of versions that the other owner sent in its last response and that this node did not store.
     missed: usize,
     waits: WaitingFor,
     /// When the comparison times out if the disk or the other owner has not responded.
@@ -99,7 +99,8 @@ struct Remaining {
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
     Fetch,
-    /// This node sends its records to the partition's owner, for all keyspaces with at least this replication factor.
+    /// A handover: this node sends its records of the partition to an owner. Only keyspaces with at least this
+    /// replication factor are included.
     HandOver(u8),
     /// Tombstone GC needs the comparison before it can advance the partition's GC watermark to this epoch.
     Gc(Epoch),
@@ -108,7 +109,7 @@ pub(crate) enum Purpose {
 /// What a comparison waits for.
 #[derive(Debug)]
 enum WaitingFor {
-    /// The comparison waits for this many local writes, or for a local read if the number is zero.
+    /// The comparison waits for this node's disk. The number counts the pending writes; zero means a pending read.
     Disk(usize),
     /// The comparison waits until the rate limit allows it to send this request.
     Budget(SyncAsk),
@@ -151,8 +152,8 @@ impl Node {
         SyncStats { demanded, running, drifting, ..self.anti_entropy.stats }
     }
 
-    /// Records a client write to a partition. Periodic comparisons skip its current epoch for `sync_quiet_ms`
-    /// afterwards.
+    /// Records a client write to a partition. For the next `sync_quiet_ms`, periodic comparisons of the partition skip
+    /// the records of the current epoch.
     pub(crate) fn sync_note_write(&mut self, now: MonoUs, partition: PartitionId) {
         self.anti_entropy.last_write.insert(partition, now);
     }
@@ -290,7 +291,8 @@ impl Node {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // A node that hands over a partition only sends records, so it can't get purged records back.
+            // During a handover this node only sends records. Purged records can't return, so the purge state is
+            // ignored.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -372,7 +374,8 @@ impl Node {
         self.sync_retag(step, tag, turn);
     }
 
-    /// Gives the session a new tag and advances it, so that a late or duplicate response matches no request.
+    /// Gives an anti-entropy session a new request id (tag), and runs the session's next step. A late or duplicate
+    /// response has the old tag, and so matches no request.
     fn sync_retag(&mut self, step: &mut Step<'_>, tag: Tag, turn: SyncAction) {
         let next = self.next_tag();
         if let Some(running) = self.anti_entropy.running.remove(&tag) {
@@ -431,8 +434,8 @@ impl Node {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
             }
-            // The write must be durable: after a move the receiver reports that it has the partition, and the sender
-            // deletes it.
+            // During a move, received records must be flushed. This node later reports that it has the partition, and
+            // the sender then deletes its own copy.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
             let replaces = self.scrub.distrusts(place);
             let (versions, superseded) = record.into_parts();
@@ -510,7 +513,7 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // A timeout takes longer than a refusal, so it uses up more retries.
+            // A timeout takes longer than a refusal, so keep only a quarter of the remaining retries.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
@@ -543,11 +546,11 @@ impl Node {
         }
     }
 
-    /// Hashes the resolvers of all keyspaces with a replication factor of at least `copies_min`. If this node lacks one
-    /// of the plugins, the hash includes the node id and so matches no other node's.
+    /// Hashes the resolvers of all keyspaces with a replication factor of at least `copies_min`. If this node lacks a
+    /// resolver plugin, the node id is hashed too, so that the result differs from every other node's hash.
     ///
-    /// Keyspaces without data in the partition count too. Both owners are in the same epoch and have the same
-    /// definitions, so no record count for each keyspace is needed.
+    /// Keyspaces without data in the partition are hashed too, so records need not be counted per keyspace. This works
+    /// because the two comparing owners are in the same epoch, and so have the same keyspace definitions.
     fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {

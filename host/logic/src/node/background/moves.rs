@@ -52,8 +52,7 @@ struct Incoming {
 #[derive(Debug)]
 struct Outgoing {
     progress: Progress,
-    /// For each replication factor: the owners to which this node has sent all its records of keyspaces with that
-    /// factor.
+    /// The owners that have received all of this node's records of the partition, by the keyspaces' replication factor.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
     /// The handover waits for all disk jobs up to this id, as they may include writes that this node accepted as an
     /// owner.
@@ -89,7 +88,7 @@ enum JobPurpose {
         change: u64,
         partition: PartitionId,
     },
-    /// A flush after which a power cut can't take this node back to before this epoch.
+    /// Flush the store, so that this node restarts in this epoch or a later one, even after a power cut.
     Epoch(Epoch),
     Drop(PartitionId),
     CheckSpace,
@@ -105,11 +104,12 @@ pub(crate) struct Moves {
     closing: Option<Epoch>,
     /// The epoch of the latest drop of a keyspace that this node has yet to report as applied.
     unreported_drop: Option<Epoch>,
-    /// The latest epoch that this node has flushed. The node reports only epochs that a power cut can't undo.
+    /// The latest epoch that this node has flushed to disk. Reports to the epoch log wait for that flush, so that a
+    /// power cut can't undo a reported epoch.
     durable: Epoch,
     flushing: bool,
-    /// The last disk job submitted before the latest ring change began or ended. It bounds the writes accepted until
-    /// then.
+    /// The last disk job submitted before the latest ring change began or ended. All writes accepted until then have
+    /// this job id or a lower one.
     change_barrier: JobId,
     /// This node's partitions in the current or next ring, each with the lowest replication factor that makes it an
     /// owner.
@@ -121,8 +121,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The last disk job submitted before this node last lost ownership of data. The search for unowned records waits
-    /// for this job, so that it sees all writes.
+    /// The last disk job submitted before this node's most recent loss of ownership. The search for unowned records
+    /// waits for this job, so that the search sees all writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next proposal to the epoch log.
@@ -173,8 +173,8 @@ impl Node {
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
-            // Keyspaces with different replication factors progress separately. Report those with the most owners left
-            // to compare.
+            // A move progresses separately for each replication factor. Report the progress of the factor with the most
+            // owners left to compare.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, Way::In, &one.progress, worst.0, worst.1)
         });
@@ -213,15 +213,16 @@ impl Node {
             let old = self.state.owners(partition, n);
             let others = old.iter().copied().filter(|owner| *owner != self.me);
             let owners: Vec<NodeId> = others.filter(|owner| self.state.has_living(*owner)).collect();
-            // This node may be an old owner itself, if the replication factor changes.
+            // If the replication factor changes, this node may itself be an old owner. It then needs one other owner
+            // fewer.
             let needed = usize::from(n + 1 - w) - usize::from(old.contains(&self.me));
             (owners.clone(), needed.min(owners.len()))
         };
         least.into_iter().map(group).collect()
     }
 
-    /// The partition's owners at replication factor `copies`, and how many must receive this node's records before it
-    /// deletes them.
+    /// Returns the partition's owners at replication factor `copies`, and the number of owners that must receive this
+    /// node's records. Only then may this node delete the records.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -306,7 +307,8 @@ impl Node {
         survey.into_iter().chain(ask).chain(next).chain(moves.kept.wake()).chain(moves.sweep.wake()).min()
     }
 
-    /// Starts the surveys, reports, fetches, handovers and drops that are due.
+    /// Starts the due work of partition moves: listing stored partitions, reporting to the epoch log, and fetching,
+    /// handing over and dropping partitions.
     pub(crate) fn moves_tick(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.state.members.contains_key(&self.me) || self.state.ring.is_none() {
@@ -385,8 +387,8 @@ impl Node {
             return (!partitions.is_empty()).then_some(Entry::Hold { change: change.id, node: me, partitions });
         }
         let leaves = self.is_departing() && moves.has_handed_over();
-        // A leaving node delivers its hints first. For an unreachable owner, only hints that counted in a quorum block
-        // it.
+        // A leaving node first delivers its hints. If an owner is unreachable, the node waits only for the hints that
+        // counted towards a write quorum.
         let has_hints = self.hints().any(|(owner, pending)| pending.counted > 0 || self.is_linked(owner));
         (leaves && !has_hints).then_some(Entry::Left { node: me })
     }
@@ -470,7 +472,7 @@ impl Node {
         }
     }
 
-    /// Retries a partition's move later: after `move_retry_ms` if there is an error, otherwise sooner.
+    /// Schedules a retry of a partition's move. The delay is `move_retry_ms` after an error, and shorter otherwise.
     fn moves_postpone(&mut self, now: MonoUs, partition: PartitionId, way: Way, error: Option<MoveError>) {
         let pause = self.limits.move_retry_ms * 1_000 / if error.is_some() { 1 } else { SHORT_RETRY_DIVISOR };
         if let Some(progress) = self.progress(way, partition) {
@@ -506,7 +508,8 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // An owner at one replication factor is also an owner at every higher one.
+                    // The receiver also owns the partition at every higher replication factor, so the handover counts
+                    // for those factors too.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));

@@ -71,8 +71,9 @@ enum Action {
     /// Compares a partition with each other owner, and restarts its running comparisons. Those may already have passed
     /// the damaged records.
     CompareAgain(PartitionId),
-    /// Hands over and deletes a partition's records in keyspaces with this replication factor, which this node does not
-    /// own. The digests omit damaged records, so the survey for unowned partitions can't find them.
+    /// Hand over and delete a partition's records that this node does not own, in keyspaces with replication factor
+    /// `copies`. Scrub must request this: the regular search for unowned records uses the digests, which omit damaged
+    /// records.
     HandOver { partition: PartitionId, copies: u8 },
 }
 
@@ -111,7 +112,8 @@ struct Restored {
     /// The time by which all writes that were in flight when the record was restored have ended. [`MonoUs::MAX`] until
     /// this node knows its partitions.
     writes_end: MonoUs,
-    /// Whether the comparison with the other owners has started that verifies that the restored record lacks no write.
+    /// Whether the verification of the restored record has started. A comparison with the other owners verifies that
+    /// the record lacks no write.
     is_compared: bool,
 }
 
@@ -161,7 +163,8 @@ impl Scrubber {
         self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether any record whose key matches `is_there` may lack a write that this node had acknowledged.
+    /// Whether any record may lack a write that this node had acknowledged. The predicate `is_there` selects the keys
+    /// to check.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
@@ -323,7 +326,7 @@ impl Scrubber {
         Some(Pass { next: Place { partition, bucket: 0 }, partitions_left })
     }
 
-    /// The next partition that this node owns, wrapping around after the last.
+    /// The first owned partition after `partition`. The search wraps around at the end of the ring.
     fn partition_after(&self, partition: PartitionId) -> Option<PartitionId> {
         let later = (core::ops::Bound::Excluded(partition), core::ops::Bound::Unbounded);
         self.owned.range(later).next().or_else(|| self.owned.first()).copied()
@@ -365,8 +368,8 @@ impl Scrubber {
 }
 
 impl Scrubber {
-    /// Starts to compare the bucket's partition with all other owners. Until that ends, their versions replace this
-    /// node's in the bucket.
+    /// Starts to compare a corrupt bucket's partition with all other owners. Until the comparisons end, versions from
+    /// those owners replace this node's versions in the bucket.
     fn distrust(&mut self, node: &NodeContext<'_>, place: Place) -> Action {
         let new = || Distrust { buckets: BTreeSet::new(), owners_left: BTreeSet::new(), retry_at: node.now.mono_us };
         let distrust = self.distrusted.entry(place.partition).or_insert_with(new);
@@ -376,8 +379,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Notes that a partition with corrupt data is being compared with the owners that it still has to be compared
-    /// with. If none are listed, lists all other owners.
+    /// Records a new attempt to compare a partition that has corrupt data. The attempt covers the owners left from the
+    /// previous attempt, or all other owners if none are left.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
@@ -413,7 +416,7 @@ impl Scrubber {
             || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether a disk job is restoring a record whose key `matches`.
+    /// Whether a disk job is restoring a record whose key satisfies the predicate `matches`.
     fn is_replacing(&self, matches: impl Fn(&Key) -> bool) -> bool {
         self.jobs.values().any(|work| matches!(work, ScrubWork::Restore { key, .. } if matches(key)))
     }

@@ -34,8 +34,8 @@ const ENTERED_KEPT: usize = 4;
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node restarted after the epoch that it has to report, so it does not know the timestamps of its writes in
-    /// that epoch.
+    /// The node has restarted since the epoch that tombstone GC needs a report for. The timestamps of the node's writes
+    /// in that epoch are therefore unknown.
     RecentlyStarted,
     /// The node still coordinates writes from the epoch that it has to report, or from an earlier epoch.
     Writes,
@@ -50,7 +50,7 @@ pub enum Undrained {
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// The next epoch of which the node has to report that no writes or hints are left, and what delays the report.
+    /// The epoch that the node must next report as drained (no writes or hints left), and the reason for the delay.
     /// `None`: no report is due.
     pub undrained: Option<(Epoch, Undrained)>,
     /// The number of partitions whose GC watermark waits for this node to compare them with their other owners.
@@ -76,8 +76,8 @@ enum Drain {
     Idle(MonoUs),
     /// A disk job checks whether this node still stores hints from the epoch that it wants to report as finished.
     Checking,
-    /// The node has no writes or hints left up to this watermark, and reports that until the epoch log applies the
-    /// report.
+    /// The node has no writes or hints left up to this watermark. It repeats this report until the epoch log applies
+    /// it.
     Done(Watermark),
 }
 
@@ -85,10 +85,10 @@ enum Drain {
 enum Task {
     /// Load from disk the watermark up to which each partition was purged.
     LoadWatermarks,
-    /// Note that this node has finished all writes that it accepted before it began to refuse late writes of this
-    /// epoch.
+    /// Mark this epoch as closed: this node refuses late writes of the epoch, and has finished the writes accepted
+    /// earlier.
     Close(Epoch),
-    /// Check whether this node still coordinates writes or stores hints up to this watermark.
+    /// Check whether this node still coordinates writes or stores hints of the watermark's epoch or an earlier epoch.
     Drain(Watermark),
     /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
@@ -196,7 +196,8 @@ impl TombstoneGc {
         self.purging.remove(&partition);
     }
 
-    /// This node's HLC at the moment when it left `epoch`, or a later reading if that moment is no longer remembered.
+    /// This node's hybrid logical clock at the end of `epoch`. If that reading is no longer kept, returns a later
+    /// reading.
     fn clock_after(&self, epoch: Epoch) -> Option<Hlc> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
     }
@@ -221,8 +222,9 @@ impl Node {
         self.gc.load_state == LoadState::Loaded
     }
 
-    /// Whether this node refuses a late copy of `version`. It does if all writes of the version's epoch are known to be
-    /// on disks already, or if the timestamp comes from a clock that was set back.
+    /// Whether this node must refuse a late copy of `version`. There are two reasons to refuse:
+    /// - All writes of the version's epoch are known to be on disk already.
+    /// - The version's timestamp comes from a clock that was set back.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [self.state.closed(), self.gc.purged(partition)];
         watermarks
@@ -299,7 +301,7 @@ impl Node {
         }
     }
 
-    /// The next epoch, if any, of which this node has to report that it has no writes or hints left.
+    /// The epoch, if any, that this node must next report as drained: no writes or hints of that epoch are left.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
@@ -399,8 +401,7 @@ impl Node {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// The reason, if any, why this process can never report to tombstone GC that its writes and hints of `epoch` have
-    /// ended.
+    /// Why this process can never report `epoch` as drained (no writes or hints left). `None` if a report is possible.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -424,8 +425,8 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // Raise the minimum timestamp of new hints first, so that it also covers hints that arrive while the disk job
-        // runs.
+        // Raise the minimum timestamp for new hints before the disk job checks the stored hints. The minimum then also
+        // applies to hints that arrive during the job.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
         self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
@@ -435,8 +436,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // Hints of later epochs may have timestamps from slow clocks, so the reported watermark must stay below
-                // the lowest timestamp of any stored hint.
+                // Keep the reported watermark below the lowest timestamp of any stored hint. A hint of a later epoch
+                // may have a low timestamp from a slow clock.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -446,8 +447,8 @@ impl Node {
         };
     }
 
-    /// The next partition to purge: all writes from before its watermark advanced have ended. One partition is purged
-    /// at a time.
+    /// The next partition to purge, or `None` while another purge runs. A partition is ready once all writes that began
+    /// before its GC watermark advanced have ended.
     fn next_to_purge(&self) -> Option<PartitionId> {
         if self.gc.purge_at == IN_PROGRESS {
             return None;

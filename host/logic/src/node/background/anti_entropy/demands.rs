@@ -37,12 +37,12 @@ impl Demands {
         all.map(|(index, demand)| (index, demand.not_before))
     }
 
-    /// Removes the comparison at an index, and returns it with the retries that it has left.
+    /// Removes the queued comparison at index `at`. Returns that comparison and its number of remaining retries.
     pub(super) fn take(&mut self, at: usize) -> Option<(Pair, u8)> {
         self.0.remove(at).map(|demand| (demand.pair, demand.retries))
     }
 
-    /// Appends a comparison that may start at once.
+    /// Queues a comparison that may start immediately.
     pub(super) fn push(&mut self, pair: Pair, retries: u8) {
         self.0.push_back(Demand { pair, retries, not_before: 0 });
     }
@@ -54,8 +54,10 @@ impl Demands {
 }
 
 impl Node {
-    /// Whether a queued comparison can start, or can fail because the other owner is unreachable. It stays queued while
-    /// its partition is purged or already compared with that owner, as both end soon.
+    /// Whether a comparison may leave the queue, either to start or to fail because the other owner is unreachable.
+    ///
+    /// A comparison stays queued while its partition is being purged, or is being compared with the same owner. Both
+    /// waits are short.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of keys that are tracked.
 const KEYS_MAX: u64 = 512;
-/// Owners are taken to disagree on a record after anti-entropy has received it this many times. A few repeats are
-/// normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
+/// A record counts as disputed between its owners once anti-entropy has received the record this many times. A few
+/// repeats are normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
 const TIMES_MIN: u32 = 5;
 /// A key is forgotten if its record does not arrive again within this many anti-entropy periods.
 const PERIODS: u64 = 4;

@@ -62,7 +62,8 @@ impl Node {
             self.anti_entropy.pairs.keys().for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }
         for (owner, partition, _) in places {
-            // If this node's own disk rejected the write, any other owner may have it.
+            // If this node itself missed the write, compare with all other owners: any of them may have stored the
+            // write.
             let is_there = |pair: &&Pair| pair.0 == partition && (pair.1 == owner || owner == self.me);
             self.anti_entropy.pairs.keys().filter(is_there).for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }
@@ -79,7 +80,8 @@ impl Node {
         self.anti_entropy.missing.due.iter().filter(|(owner, _)| self.is_linked(**owner)).filter_map(of).min()
     }
 
-    /// Handles the end of a comparison that had to repair missed writes. If it failed, schedules a retry after a pause.
+    /// Handles the end of a comparison that was started to repair missed writes. A failed comparison is retried after a
+    /// pause.
     pub(super) fn sync_missing_ended(&mut self, now: MonoUs, pair: Pair, succeeded: bool) {
         let again = now + self.limits.hint_retry_ms * 1_000;
         if self.anti_entropy.missing.at.get(&pair) != Some(&IN_PROGRESS) {

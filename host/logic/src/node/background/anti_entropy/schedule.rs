@@ -16,7 +16,7 @@ enum Task {
     CompareMissing(Pair),
     /// Start the on-demand comparison at this index of the queue.
     CompareDemanded(usize),
-    /// Compare a partition with an owner because its period is over.
+    /// Start the periodic comparison of a partition with another owner.
     ComparePeriodic { due: MonoUs, pair: Pair },
 }
 
@@ -32,7 +32,7 @@ impl Node {
         running.chain(self.next_comparisons().into_iter().flatten())
     }
 
-    /// The comparisons that may start; `None` if `sync_sessions_max` are already running.
+    /// The tasks that start comparisons. `None` if the limit on running comparisons (`sync_sessions_max`) is reached.
     fn next_comparisons(&self) -> Option<impl Iterator<Item = Due<Task>>> {
         let sync = &self.anti_entropy;
         if sync.running.len() >= self.limits.sync_sessions_max {

@@ -19,10 +19,10 @@ pub(super) struct ServedRequest {
     /// The id that the requesting owner gave its request. The response repeats it.
     tag: Tag,
     root: u128,
-    /// The number of received versions that are still being written. The disk read in `then` waits for all of them.
+    /// The number of received versions that are still being written. The request's disk read starts after these writes.
     left: usize,
     then: Option<Work>,
-    /// The request belongs to a partition move, so this node flushes its store before it responds.
+    /// Whether the request belongs to a partition move. If so, this node flushes its store before responding.
     is_move: bool,
     /// The number of received versions that this node did not store.
     refused: u32,
@@ -97,7 +97,7 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::RingMismatch));
         }
         let shared = self.copies_shared_with(range.partition, peer);
-        // A former owner may hand over its records, but only to a node that owns them in all the compared keyspaces.
+        // Accept a handover from a former owner only if this node owns the partition in all the compared keyspaces.
         let hands_over = || {
             let mine = self.state.copies_at(self.me, range.partition);
             range.age == Age::Any && mine.is_some_and(|mine| mine <= range.copies_min)

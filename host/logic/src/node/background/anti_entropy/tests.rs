@@ -62,7 +62,7 @@ impl TestCluster {
         }
     }
 
-    /// Partitions that the first node must compare with the third.
+    /// The number of partitions that node 1 must compare with node 3 because of missed writes.
     fn partitions_to_compare(&self) -> u32 {
         self.nodes[&NodeId(1)].0.needs_comparison().get(&NodeId(3)).copied().unwrap_or_default()
     }

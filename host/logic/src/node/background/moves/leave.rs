@@ -46,7 +46,7 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.check_at) = (until, now);
         }
-        // If deleting a handed-over partition failed, it keeps its old deadline and gets no second retention period.
+        // After a failed deletion, a handed-over partition keeps its old deadline and gets no second retention period.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
@@ -78,8 +78,8 @@ impl Moves {
         self.survey == Survey::Known && self.outs.values().all(given) && self.jobs.is_empty()
     }
 
-    /// Whether this node is dropping a partition's records in keyspaces with replication factor `copies`. No other work
-    /// may access those records meanwhile.
+    /// Whether this node is deleting the partition's records of the keyspaces with replication factor `copies`. No
+    /// other work may access those records during the deletion.
     pub(crate) fn is_dropping(&self, partition: PartitionId, copies: u8) -> bool {
         let drops = |out: &&Outgoing| out.progress.phase == Phase::Dropping;
         self.outs
@@ -90,8 +90,8 @@ impl Moves {
 }
 
 impl Node {
-    /// The lowest replication factor for which too few owners have received this node's records of the partition, and
-    /// the owners that lack them.
+    /// Finds the lowest replication factor whose handover of the partition has reached too few owners. Returns that
+    /// factor, and the owners that still lack this node's records.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -138,8 +138,8 @@ impl Node {
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
-        // Wait until the stored partitions are listed: this node may have lost more keyspaces of a partition since its
-        // handover.
+        // Drop nothing until the stored partitions are listed. Since a partition's handover, this node may have stopped
+        // owning that partition in further keyspaces.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
         if !is_known || is_busy || self.is_departing() {
@@ -178,25 +178,26 @@ impl Node {
         self.move_job(step, JobPurpose::Drop(partition), MoveWork::Drop { partition, only, after });
     }
 
-    /// Handles the end of a drop of a whole partition, or of its keyspaces with a lower replication factor.
+    /// Handles the end of a partition drop. The drop deleted either the whole partition, or only the keyspaces whose
+    /// replication factor is too low for this node to be an owner.
     pub(super) fn dropped(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // If this node owns the deleted partition again, a purge must store its GC watermark before anti-entropy
-            // can compare it.
+            // This node may already own the deleted partition again. Anti-entropy can compare the partition only after
+            // a purge has stored the partition's GC watermark.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // List the stored partitions again: a running listing may still include the deleted partition, or this node
-            // lost more of the partition's keyspaces during the deletion.
+            // List the stored partitions again. Either a running listing may still include the deleted partition, or
+            // this node stopped owning further keyspaces during the deletion.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // Stored partitions are listed from the digests. If the digests were wrong, records may remain, so list
-            // them again.
+            // List the stored partitions again. The listing relies on the digests, so wrong digests may have hidden
+            // records that are still on disk.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);

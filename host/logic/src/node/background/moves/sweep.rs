@@ -13,7 +13,7 @@ use core::mem::take;
 pub(super) struct Sweep {
     /// The number of dropped keyspaces when their deletion was last scheduled. A higher count schedules it again.
     dropped: u32,
-    /// When the next batch of records is deleted; `None`: no deletion is scheduled.
+    /// When to delete the next batch of records of dropped keyspaces; `None`: no deletion is scheduled.
     at: Option<MonoUs>,
     /// Whether a disk job is deleting a batch of records of a dropped keyspace.
     is_running: bool,

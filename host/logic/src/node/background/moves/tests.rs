@@ -191,8 +191,9 @@ fn write_alone(cluster: &TestCluster, key: &Key, at: u64) {
     assert_eq!(merge_writes(cluster.disk(4).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
 }
 
-/// Lowers the replication factor of [`FIRST`], so that node 4 starts to drop its records. Also returns keys of [`LWW`]
-/// that node 4 still owns in the same partitions. Drop jobs complete only when the test calls [`complete_drops`].
+/// Returns a cluster in which node 4 has started to drop its records of the keyspace [`FIRST`], whose replication
+/// factor was lowered. Also returns keys of the keyspace [`LWW`] that node 4 still owns in the same partitions. Drop
+/// jobs complete only when the test calls [`complete_drops`].
 fn narrowing() -> (TestCluster, Vec<Key>) {
     let mut cluster = growing();
     cluster.apply_due();
@@ -212,7 +213,7 @@ fn narrowing() -> (TestCluster, Vec<Key>) {
     (cluster, keys)
 }
 
-/// Completes the pending drop jobs. Unless `all` is set, node 4's job reports that more records remain.
+/// Completes the pending disk jobs that drop partitions. If `all` is false, node 4's job reports that records remain.
 fn complete_drops(cluster: &mut TestCluster, all: bool) {
     for (node, partition, mut done) in core::mem::take(cluster.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -248,8 +249,8 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     check_that_owners_have(&cluster, first, 9_000);
 }
 
-/// Applies a ring or keyspace change that takes some of `keys` from node 4 while it deletes other records. Checks that
-/// node 4 hands these keys over.
+/// Applies a pending ring or keyspace change while node 4 is deleting other records. The change ends node 4's ownership
+/// of some of `keys`. Checks that node 4 hands those keys over.
 fn check_lost_keys_are_handed_over(mut cluster: TestCluster, keys: &[Key]) {
     cluster.apply_due();
     for _ in 0..100 {

@@ -59,8 +59,8 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Skip dead owners: they never respond, and a partition with a damaged record can't move, so the wait would
-        // never end.
+        // Skip dead owners. They never respond, and can't be replaced while a damaged record keeps the partition from
+        // moving. So the fetch would wait forever.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -127,8 +127,8 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // Finding no copy proves nothing unless an owner with the whole partition has responded. The record then stays
-        // damaged, reads of it fail, and the next full scrub retries.
+        // If no owner returned a copy, treat the record as absent only if an owner with the whole partition responded.
+        // Otherwise the record stays damaged, its reads fail, and the next full scrub retries.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }

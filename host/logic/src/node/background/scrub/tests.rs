@@ -132,7 +132,7 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
         cluster.disk(id).restart();
         scrub(&mut cluster, id);
     }
-    // The owner that is restored first refuses reads of the record until it is sure that no write is missing.
+    // The first owner to restore the record refuses to serve it until a comparison shows that no write is missing.
     cluster.advance(180_000);
     assert!([2, 3].iter().all(|id| holds_all(&cluster, *id)) && cluster.are_equal());
 }
@@ -174,7 +174,8 @@ fn a_read_that_hits_a_damaged_record_succeeds_and_triggers_a_restore() {
     assert_eq!(stats(&cluster, 2).restored, 1);
 }
 
-/// A cluster where node 2 restored a record while a write that it had acknowledged was still in flight to the others.
+/// A cluster in which node 2 acknowledged a write, and then restored the damaged record from the other owners. The
+/// write was still in flight to those owners.
 fn restored_too_soon() -> TestCluster {
     let mut cluster = equal(&limits());
     cluster.write(2, "key 7", 500);
