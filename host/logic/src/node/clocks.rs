@@ -48,8 +48,8 @@ impl Node {
 
     /// Whether a peer's write must be refused because its timestamp is in the future.
     ///
-    /// Such a timestamp is accepted if the peer's wall clock is not ahead: the clocks were then set back after an
-    /// earlier write.
+    /// A future timestamp is accepted if the peer's wall clock is not ahead. In that case the timestamp stems from an
+    /// earlier write, after which the wall clocks were set back.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
@@ -78,19 +78,22 @@ impl Node {
 
     /// Issues the timestamp of a new write. It is greater than `above`.
     pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
-        // Tombstone GC relies on this node's promise to issue no timestamp below a bound, even a bound in the future.
+        // This node has promised tombstone GC a lower bound for new timestamps. The bound holds even if it is in the
+        // future.
         self.clock.advance_to(self.promised_clock());
         // Add an offset per node, so that coordinators that overwrite a version concurrently get different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
-        // Ignore a skewed wall clock. It may have been set after the write passed its checks.
+        // Ignore this node's wall clock if it is skewed. The clock may have been set after the write passed the skew
+        // check.
         let wall_ms = if self.clock_off(now).is_none() { now.wall_ms } else { 0 };
         let written = self.clock.tick(Now { wall_ms, ..now });
         if written > above {
             return written;
         }
-        // The timestamp to exceed is too far ahead for this node's clock to follow, so only this key jumps ahead. A
-        // serial number keeps the hints of different keys distinct, as their dots can be equal.
+        // The new timestamp must exceed `above`, which is too far ahead for this node's clock to follow. So only this
+        // key's timestamp jumps ahead. Hints of different keys can have equal dots, so a serial number in the timestamp
+        // keeps their ids distinct.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

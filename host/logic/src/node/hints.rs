@@ -53,14 +53,14 @@ enum Phase {
 struct HintMeta {
     id: HintId,
     bytes: u64,
-    /// The hint counted towards a sloppy quorum.
+    /// Whether the hint counted as an acknowledgement in a sloppy quorum.
     counted: bool,
 }
 
 /// The sloppy write, if any, that waits for this node to store a hint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum HintWaiter {
-    /// No write waits. The hint is dropped if it cannot be stored.
+    /// No write waits for the hint to be stored. The hint is dropped if it cannot be stored.
     None,
     /// A sloppy write for which this node is both the coordinator and a fallback node.
     Own(Tag),
@@ -200,7 +200,8 @@ impl Node {
             return;
         }
         let (key, version, superseded) = (op.key.clone(), op.version.clone(), op.superseded.clone());
-        // An unanswered local write will still complete, so it needs no hint.
+        // This node needs no hint for itself while its local write is unanswered, because that write will still
+        // complete.
         let still = op.unanswered().any(|o| o == self.me);
         // A removed member gets no hint, because the cleanup of its hints may already have run.
         let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);

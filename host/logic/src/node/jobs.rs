@@ -6,10 +6,11 @@ use crate::protocol::job::{Done, JobId, Outcome};
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::BTreeMap;
 
-/// Only values above this size count towards the memory limit of disk jobs. The job limit bounds smaller values.
+/// Only values above this size count towards the memory limit of disk jobs. The limit on the number of jobs bounds the
+/// memory of smaller values.
 const LARGE_BYTES: usize = 4 << 10;
 
-/// The part of the node that waits for a disk job. Hinted handoff tracks its own jobs, within a limit of its own.
+/// The part of the node that waits for a disk job. Hinted handoff tracks and limits its disk jobs separately.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobFor {
     /// An operation that this node coordinates, or a read repair.
@@ -103,7 +104,8 @@ impl Node {
             self.log_change(step, key);
         }
         let origin = self.jobs.remove(job);
-        // `origin` is `None` for a job that has already ended, and for hint jobs, which `hints` tracks itself.
+        // No origin is recorded for a job that has already ended, or for a job of hinted handoff, which tracks its own
+        // jobs.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);

@@ -75,7 +75,7 @@ pub use stats::{Cause, HintDropped, Load, Stats};
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     pub me: NodeId,
-    /// Random id of this start on the data directory. The epoch log grants an incarnation to one boot id.
+    /// A random id, chosen each time the node starts. The epoch log grants each incarnation to one boot id.
     pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
@@ -141,7 +141,8 @@ pub(crate) enum Kind {
     },
 }
 
-/// Divides the normal retry pause if the obstacle is short-lived, such as a peer that is busy or in another epoch.
+/// The normal pause before a retry is divided by this number after a short-lived failure, such as a peer that is busy
+/// or in another epoch.
 const SHORT_RETRY_DIVISOR: u64 = 8;
 
 /// One member of the cluster, as a deterministic state machine without I/O.
@@ -152,7 +153,7 @@ const SHORT_RETRY_DIVISOR: u64 = 8;
 #[derive(Debug)]
 pub struct Node {
     me: NodeId,
-    /// Random id of this start on the data directory.
+    /// A random id, chosen each time the node starts.
     boot_id: u128,
     limits: Limits,
     gossip: GossipSettings,
@@ -395,7 +396,8 @@ impl Node {
         for (from, message) in core::mem::take(&mut self.early) {
             self.serve_peer(step, from, message);
         }
-        // Restart only the operations whose epoch this node has reached. Owners would refuse the others again.
+        // Restart only the operations that wait for an epoch that this node has reached. Owners would refuse the other
+        // operations again.
         let reached = self.awaiting_epoch.extract_if(.., |_, epoch| *epoch <= self.state.epoch);
         for (tag, _) in reached.collect::<Vec<_>>() {
             self.restart_op(step, tag);

@@ -60,8 +60,8 @@ impl Node {
                         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
-                    // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a
-                    // retry.
+                    // This node may have had the partition or the keyspace in the coordinator's older epoch.
+                    // `StaleEpoch` makes the coordinator retry.
                     Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.state.epoch => {
                         ReadOutcome::StaleEpoch { current: self.state.epoch }
                     }
@@ -90,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request. Without a given reason, the answer is that the peer's epoch is stale.
+    /// Refuses a peer's request with the reason `refused`. If that is `None`, answers that the peer's epoch is stale.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
@@ -121,7 +121,8 @@ impl Node {
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
-            // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a retry.
+            // This node may have had the partition or the keyspace in the coordinator's older epoch. `StaleEpoch` makes
+            // the coordinator retry.
             Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
             Err(refused) => PageOutcome::Refused(refused),
         };
@@ -147,8 +148,8 @@ impl Node {
         } else {
             let current = self.state.epoch;
             self.admit(&write.key).map_err(|refused| match refused {
-                // This node may have had the partition or the keyspace in the coordinator's older epoch. Ask for a
-                // retry.
+                // This node may have had the partition or the keyspace in the coordinator's older epoch. `StaleEpoch`
+                // makes the coordinator retry.
                 Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
                     WriteOutcome::StaleEpoch { current }
                 }
@@ -171,7 +172,8 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // A client's write has passed the epoch check, so only its timestamp is too low. The coordinator can raise it.
+        // A client's write has already passed the epoch check, so tombstone GC can only object to its timestamp. The
+        // coordinator can retry with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -232,8 +234,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // A version without a dot is this node's own new write. The clock has just advanced for it, so the clock
-        // reading is unique and can seed the dot.
+        // A version without a dot is this node's own new write. The hybrid logical clock has just advanced for that
+        // write, so the clock reading is unique and can seed the dot.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -275,7 +277,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
     pub(crate) replaces: bool,
-    /// The dots of versions that must already be stored ([`WriteJob::required_dots`]). Local writes only.
+    /// The write is applied only if the versions with these dots are already stored ([`WriteJob::required_dots`]).
+    /// Local writes only.
     pub(crate) required_dots: Vec<Dot>,
     /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,

@@ -78,7 +78,8 @@ impl Node {
 
     /// Dispatches a message from a peer, after recording the clock readings that came with the message.
     pub(crate) fn on_peer_message(&mut self, step: &mut Step<'_>, from: NodeId, clock: Clocks, message: Message) {
-        // A member that was declared dead may still run, with an outdated ring. Its data must not count.
+        // Drop messages from non-members and from members that were declared dead. Such a node may still run, with an
+        // outdated ring.
         if !self.state.has_living(from) {
             self.stats.invalid_messages += 1;
             return;

@@ -31,7 +31,8 @@ pub(crate) struct RingDigests {
 pub(crate) enum RingMatch {
     /// The coordinator and this node use the same ring.
     Same,
-    /// The rings differ, but this process never saw the coordinator's epoch, so it can't tell whether that is an error.
+    /// The two rings differ, but this process never saw the coordinator's epoch. So it is unknown whether a node has
+    /// diverged.
     Unknown,
     /// Two nodes have different rings in the same epoch, so one of them has diverged from the epoch log.
     Other,
@@ -45,7 +46,8 @@ impl RingDigests {
         }
     }
 
-    /// The ring digest of `epoch` if that is this node's previous epoch, and otherwise the current digest.
+    /// Returns the digest of the previous ring if `epoch` is this node's previous epoch. Otherwise returns the digest
+    /// of the current ring.
     pub(crate) fn of(&self, epoch: Epoch) -> RingDigest {
         if epoch == self.before.0 { self.before.1 } else { self.now.1 }
     }
@@ -90,7 +92,8 @@ impl Node {
         let assigned = self.state.owners_of(partition, keyspace);
         let owners = assigned.read;
         let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
-        // This node goes first, so the full record comes from the local store. Reachable owners follow, round-robin.
+        // Ask this node first, so that the full record comes from the local store. The reachable owners follow in
+        // round-robin order.
         let mut others: Vec<NodeId> = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
@@ -128,13 +131,14 @@ impl Node {
         }
     }
 
-    /// Whether the operation's owners have changed since it started, or may have changed in between.
+    /// Whether an operation's owners have changed since it started. Also true for a read whose starting epoch is no
+    /// longer accepted.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // A read that is resent after a reconnect carries the current epoch, but still counts answers from its old
-            // epoch.
+            // Also check the epoch in which the read started. After a reconnect the read is resent with the current
+            // epoch, but it still counts the answers from its starting epoch.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

@@ -23,7 +23,7 @@ impl Serial {
         self.last
     }
 
-    /// An upper bound for the ids of all existing jobs.
+    /// An upper bound for the ids of all disk jobs started so far.
     pub(crate) const fn last_job(&self) -> JobId {
         JobId(self.last)
     }

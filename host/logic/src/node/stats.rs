@@ -65,7 +65,8 @@ pub struct Load {
 pub enum HintDropped {
     /// The stored hints reached their size limit, or the hint jobs reached their count limit.
     NoSpace,
-    /// The local store refused the hint, or this node is itself the owner and its store refused the write.
+    /// The local store refused the hint. Also used if this node is the hint's owner, and its store refused the hinted
+    /// write.
     Store,
     /// The stored hint is corrupt.
     Damaged,
@@ -103,7 +104,7 @@ pub enum Cause {
     OwnDisk,
     /// The owner missed a write, and this node delivered the hint.
     Hint,
-    /// An anti-entropy session that this node started found a difference, on either side.
+    /// An anti-entropy session that this node started found a difference between the two owners' records.
     Sync,
 }
 

@@ -126,7 +126,7 @@ pub const SLICE_BITS_MAX: u8 = 12;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
-    /// The bucket is divided into 2^bits slices, as in the request that this list answers.
+    /// The hash bucket is divided into 2^bits slices. The value is copied from the request.
     pub bits: u8,
     /// The slices of the bucket in which the two owners' digests differ, in ascending order.
     pub slices: Vec<u16>,
@@ -154,14 +154,15 @@ pub enum Work {
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// Compare the peer's record hashes with the local records, to find the records that either side lacks. A partition
-    /// handover sets `after`: it finds only records that the peer lacks, and resumes after that storage key.
+    /// Compare the peer's record hashes with the local records, to find the records that either side lacks. If `after`
+    /// is set, as in a partition handover, find only the records that the peer lacks, starting after that storage key.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
-    /// Read the records to send back to the peer: those that it `wants`, and those that it `sent` if the merged local
-    /// record differs. The first wanted bucket starts after the storage key `after`.
+    /// Read the records to send back to the peer. These are the records that the peer requested (`wants`), and those
+    /// that the peer sent (`sent`) if the merged local record differs. In the first requested bucket, start after the
+    /// storage key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
-    /// Read the records of these hash buckets in order, after the storage key `after`. If `whole` is set, a damaged
-    /// record fails the read.
+    /// Read the records of these hash buckets in order, starting after the storage key `after`. If the flag `whole` is
+    /// set, the read fails when it meets a damaged record.
     Page { range: Range, buckets: Vec<u16>, after: Bytes, whole: bool },
 }
 
@@ -172,7 +173,8 @@ pub enum Found {
     Digests(Option<BucketDigests>),
     /// The finer digests (one per slice) of as many requested buckets as fit into one message, and of at least one.
     Sketches(Vec<Sketch>),
-    /// The hashes of the local records where the peer's digests differ, to be sent as [`SyncAnswer::Lists`].
+    /// The hashes of the local records in the slices whose digests differ from the peer's. They are sent as
+    /// [`SyncAnswer::Lists`].
     Lists { lists: Vec<List>, covered: u32 },
     /// The records that the peer lacks, and the hashes of those that this node lacks. If `more` is set, further records
     /// follow after the storage key `next`.

@@ -30,8 +30,8 @@ pub enum Message {
         superseded: Context,
         /// Set for a client's write, as opposed to a repair. The owner rejects it if the record has a later timestamp.
         fresh: bool,
-        /// The timestamp of this client write is final, because a majority stored the write. The owner must merge it
-        /// even if the record has a later timestamp.
+        /// Set once a majority has stored this client write, which makes its timestamp final. The owner must then merge
+        /// the write even if the stored record has a later timestamp.
         ordered: bool,
         /// The digest of the coordinator's ring in the version's epoch. Only checked for client writes, because a
         /// repaired version may be older than any known ring.
@@ -95,8 +95,8 @@ pub enum Message {
         request: Request,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: the incarnation of the owner that got the first attempt. A later incarnation has lost its retry
-        /// cache, and must not serve the request. Zero: any incarnation may serve it.
+        /// For a retry: the incarnation of the owner that got the first attempt. An owner that has restarted since has
+        /// lost its deduplication cache, and must not serve the request. Zero: any incarnation may serve the request.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].

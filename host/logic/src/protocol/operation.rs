@@ -46,7 +46,8 @@ pub struct Item {
     pub expires_ms: Option<u64>,
 }
 
-/// Declares [`OperationKind`] from one row for each kind.
+/// Declares the enum [`OperationKind`]. Each row gives a variant, its name, the access right that it needs, and its
+/// feature level.
 macro_rules! kinds {
     ($($kind:ident: $name:literal, $right:ident, $level:expr;)*) => {
         /// The type of an [`Operation`], without its arguments. Metrics, access rights and the audit log use it.

@@ -192,8 +192,8 @@ pub struct Row {
 pub struct Page {
     /// The records that the coordinator does not have, in reading order.
     pub rows: Vec<Row>,
-    /// The indices in [`PageAsk::known`] of the records that the owner did not find. The owner has a different record
-    /// or none for those keys, or they are beyond `stop`.
+    /// The indices of the coordinator's fingerprints ([`PageAsk::known`]) that match no record that the owner read. For
+    /// such a key the owner has a different record or none, or it stopped reading before the key.
     pub missing: Vec<u32>,
     /// The key bound at which the owner stopped reading. `None`: the owner read the requested range to its end.
     pub stop: Option<Bytes>,
@@ -248,8 +248,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // A different partition key usually hashes to another bucket. If the bucket is the same, the longer
-            // partition key must sort at or after `end`.
+            // The next possible partition key usually hashes to another bucket. If it hashes to the same bucket, its
+            // engine key must sort at or after the upper bound `end`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

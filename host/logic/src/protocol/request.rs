@@ -87,9 +87,11 @@ impl Request {
             node_confirms: _,
             // A node that ignores `expires_ms` gets the same lifetime from `ttl_ms`.
             expires_ms: _,
-            // A node that ignores `retried` still detects a retry by its request id, which always selects one owner.
+            // A node that ignores the flag `retried` still detects a retry, because a request id is always routed to
+            // the same owner.
             retried: _,
-            // The connection id only shows which client made a plugin fail. It does not change the result.
+            // A node may ignore the connection id, which only attributes plugin failures to a client and never changes
+            // the result.
             connection: _,
         } = self;
         operation.kind().level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })

@@ -1,8 +1,8 @@
 //! Session guarantees: read-your-writes and monotonic reads through any node, at any read quorum.
 //!
 //! The client carries the whole state as a token. The token lists the latest timestamp that the session saw for each of
-//! its last [`KEYS_MAX`] keys. If timestamps are not enough, a read queries enough owners to overlap every write
-//! quorum.
+//! its last [`KEYS_MAX`] keys. These timestamps don't cover scans, untracked keys, or keyspaces without last write
+//! wins. Such reads query enough owners to overlap every write quorum.
 
 use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -16,10 +16,11 @@ pub const KEYS_MAX: usize = 16;
 const ENTRY_BYTES: usize = 12;
 /// One read in 4 billion gets another key's timestamp by a hash collision. That read may time out, but is never stale.
 const HASH_BITS: u32 = 36;
-/// Enough bits for timestamps until the year 2248.
+/// The bits of a timestamp in a session token. They suffice until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// [`Session::evicted`] keeps the upper 32 bits of a timestamp, which gives a resolution of two seconds.
+/// The shift that keeps the upper 32 bits of the evicted keys' latest timestamp ([`Session::evicted`]). The resolution
+/// is then two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -78,8 +79,8 @@ impl Session {
         self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
     }
 
-    /// The read quorum that the session guarantees need, given the client's quorum `asked`. `None` as `asked` or as the
-    /// result means the keyspace's R. `key` is `None` for a range or a scan.
+    /// Returns the read quorum that the session guarantees need. `asked` is the quorum that the client requested. A
+    /// quorum of `None` means the keyspace's R. `key` is `None` for a range or a scan.
     #[must_use]
     pub fn read_quorum(
         &self,
@@ -96,7 +97,7 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // Prefer the keyspace's R if it overlaps every write quorum, because R adapts when N changes.
+        // Return `None`, the keyspace's R, if R is large enough. Unlike a fixed quorum, R adapts when N changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 

@@ -25,11 +25,11 @@ pub struct Poll {
 /// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// Which changes another owner must resend if the watcher loses the owner that it follows.
+    /// The changes that the watcher needs again if it has to switch to another owner.
     pub since: Since,
     /// The change log that the watcher follows. `None`: the watcher has not polled yet.
     pub source: Option<Source>,
-    /// A multi-page read of changes that is still in progress.
+    /// The progress of an unfinished read of changes that spans several pages.
     pub pass: Option<Pass>,
 }
 
@@ -47,14 +47,15 @@ impl Cursor {
     }
 }
 
-/// Which changes a watcher may lack.
+/// The point in history from which a watcher may have missed changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
     /// The watcher needs only the changes after its first poll.
     Now,
     /// All changes: the watcher needs every existing key.
     Ever,
-    /// The watcher may lack changes after this GC watermark. All owners have the earlier writes, and accept no more.
+    /// The watcher may have missed changes after this epoch, the GC watermark. All owners have the writes up to that
+    /// epoch, and accept no more of them.
     Watermark(Epoch),
 }
 
@@ -63,7 +64,7 @@ pub enum Since {
 pub struct Source {
     /// The owner whose change log the watcher follows.
     pub node: NodeId,
-    /// The owner's incarnation. A restart loses the change log.
+    /// The owner's incarnation. It identifies the change log, which is lost when the owner restarts.
     pub incarnation: Incarnation,
     /// The first entry of the change log that the watcher has not received.
     pub position: u64,
@@ -74,7 +75,7 @@ pub struct Source {
 pub struct Pass {
     /// The engine key at which the next page starts.
     pub from: Vec<u8>,
-    /// The change log position before which changed keys are read. `None`: the owner scans its store for changes, and
+    /// Only the change log entries before this position are read. `None`: the owner scans its store for changes, and
     /// does not use the change log.
     pub upto: Option<u64>,
     /// The value of [`Cursor::since`] after the last page.

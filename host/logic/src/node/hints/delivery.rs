@@ -172,14 +172,15 @@ impl Node {
                 queue.pause = true;
                 queue.busy |= *refused == Refused::Busy;
             }
-            // The hint counted towards a quorum, so it stays pending, whatever the refusal is.
+            // A hint that counted towards a sloppy quorum stays pending after any refusal by the owner.
             _ if kept.counted => queue.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
                 // The partition has moved, and its new owner got the write in the move. No anti-entropy is needed.
                 queue.finished.push(kept);
                 self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // Any other refusal is permanent, so drop the hint. `NotApplied` is listed although peers never send it.
+            // All remaining refusals are permanent, so drop the hint. Peers never send `NotApplied`; it only completes
+            // the match.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }
@@ -202,14 +203,15 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // If the owner was busy, restart at the first hint. Otherwise skip the refused hints until the next scan,
-            // so that they block no others.
+            // If the owner was busy, restart delivery at the first hint. Otherwise skip the refused hints until the
+            // next scan of the stored hints, so that they don't block later hints.
             queue.after = queue.after.filter(|_| !busy);
             // Pause only briefly if the busy owner accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
             queue.at += self.limits.hint_retry_ms * 1_000 / part;
         }
-        // Shrink the batch to the number of hints that a busy owner accepted. Double the batch once the owner keeps up.
+        // If the owner was busy, shrink the next batch to the number of hints that it accepted. Otherwise double the
+        // batch size.
         let grown = if 2 * queue.window < self.limits.hint_window_max { 2 * queue.window } else { 0 };
         queue.window = if busy { finished.len().max(WINDOW_MIN) } else { grown };
         if !finished.is_empty() {

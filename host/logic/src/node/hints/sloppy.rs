@@ -129,8 +129,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Until the epoch log admits this process, it does not know which old timestamps tombstone GC forbids in
-            // hints.
+            // Tombstone GC sets a minimum timestamp for hints. This node knows that minimum only once the epoch log has
+            // granted its incarnation.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }

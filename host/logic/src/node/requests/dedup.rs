@@ -45,7 +45,8 @@ const PAUSE_US: MonoUs = 1_500_000;
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
 /// How long the coordinator of a retry waits before it asks a replica again about earlier attempts.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
-/// How often a retry tries to fence off other attempts of its operation. A concurrent retry can outbid each try.
+/// The maximum number of rounds in which a retry tries to fence off other attempts of its operation. A round fails if a
+/// concurrent retry has a later fencing timestamp.
 const CLAIMS_MAX: u8 = 3;
 
 /// A retried CRDT operation, while its coordinator asks the replicas whether an earlier attempt was applied.
@@ -56,7 +57,7 @@ pub(crate) struct DedupOp {
     operation: Bytes,
     id: ReceiptId,
     claim: Hlc,
-    /// How often this retry has asked the replicas to fence off other attempts of the operation.
+    /// The number of rounds in which this retry has asked the replicas to fence off other attempts of the operation.
     claims: u8,
     /// The replicas that have not yet reported whether they applied an earlier attempt.
     unanswered: BTreeSet<NodeId>,
@@ -72,15 +73,16 @@ pub(crate) struct DedupResult {
     pub(crate) known: Option<(Dot, Record)>,
 }
 
-/// This replica's state for deduplicating CRDT operations: a fencing timestamp (*claim*) per operation, and recent
-/// cluster events. The number of claims is bounded, and the oldest is evicted first.
+/// This replica's state for deduplicating CRDT operations. It holds a fencing timestamp (*claim*) per operation, the
+/// last ring change, and the unreachable or removed members. The number of claims is bounded, and the oldest claim is
+/// evicted first.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
     latest: BTreeMap<ReceiptId, Hlc>,
     order: VecDeque<ReceiptId>,
-    /// The current ring's digest, and when this process first saw it. A start counts as a ring change, as one may have
-    /// just happened.
+    /// The current ring's digest, and when this process first saw it. A process start counts as a ring change, because
+    /// the ring may have changed just before the start.
     ring: (RingDigest, MonoUs),
     /// Members that are unreachable or were removed recently, and since when.
     away: BTreeMap<NodeId, MonoUs>,
@@ -141,7 +143,8 @@ impl DedupOp {
 impl Node {
     /// Records when members were removed and when the ring changed. Both decide which nodes a retry must ask.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup all member removals look new. Skip those that are older than the deduplication period.
+        // At startup every past removal of a member looks new. Skip the removals that are older than the deduplication
+        // period.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -190,7 +193,8 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // Allow for the maximum clock skew twice: between the nodes, and between a node and the client.
+        // The margin is twice the maximum clock skew: once for skew between nodes, and once for skew between a node and
+        // the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -261,7 +265,7 @@ impl Node {
         let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
         self.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
-        // Ask this node last, because its immediate answer may end the deduplication round.
+        // Query the local replica last, because it answers at once, and that answer may end the deduplication round.
         let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.me);
         for replica in replicas {
@@ -335,7 +339,7 @@ impl Node {
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
         let dedup = DedupResult { claim: op.claim, known };
-        // The quorum read counts as one more running operation, so check the node's limit again.
+        // The quorum read is a new running operation, so check the node's limit on running operations again.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

@@ -92,7 +92,8 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = is_causal && !reads;
         if is_forwarded {
-            // If this node is not an owner, the forwarding node has a different ring. Forwarding again would not help.
+            // A forwarded request reaches a non-owner only if the two nodes have different rings. Forwarding the
+            // request again would not help.
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
         let reaches_owner =
@@ -147,7 +148,7 @@ impl Node {
                 Some(value) => Operation::Put { key, value },
                 None => Operation::Delete { key },
             };
-            // Each item gets a request id of its own, so that a retried batch deduplicates item by item.
+            // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
             let request_id = batch.request_id.map(|id| item_id(id, item));
             let expires_ms = expires_ms.or(batch.expires_ms);
             // Also send the expiry time as a TTL, because nodes that run the first release support only a TTL.

@@ -35,11 +35,11 @@ impl Node {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // Wait only if an owner that has not answered is connected. An owner that reconnects meanwhile also
-                // gets the write.
+                // Wait for late answers only if one of the unanswered owners is connected. An owner that reconnects
+                // during the wait also gets the write.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
-                // Also wait while the local store allocates the write's dot, because hints and retries need that dot.
+                // Keep the write while the local store allocates its dot, because hints and retries need that dot.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
@@ -52,7 +52,8 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
-        // Keep an unfinished CRDT operation even beyond the limits. Otherwise a retry would apply it a second time.
+        // Keep an unfinished CRDT operation even if too many operations already wait for late answers. Otherwise a
+        // retry would apply the operation a second time.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.read_repair(step, tag, ending);
         if must || stays && !full {
@@ -108,7 +109,8 @@ impl Node {
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.lacks_dot() {
-            // The client got a timeout. If the local store has allocated the dot, the other owners get hints.
+            // The write timed out before it had a dot. If the local store has allocated the dot since, store hints for
+            // the other owners.
             op.answered_late(owner, outcome);
             self.remember_unknown(tag);
             self.end_op(step, tag, Ending::Deadline);

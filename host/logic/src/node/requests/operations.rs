@@ -76,8 +76,8 @@ impl Node {
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(Kind::Forward { request, .. }) => self.unknown_outcome(request),
             Some(Kind::Plugin(op)) if op.awaits_plugin() => return self.plugin_timed_out(step, tag),
-            // A batch or a plugin request needs no timeout here. Its sub-operations have the same deadline, and will
-            // end it.
+            // A batch or a plugin request needs no timeout of its own. Its sub-operations have the same deadline, and
+            // their timeouts end the request.
             Some(Kind::Batch(_) | Kind::Plugin(_)) | None => {
                 self.deadlines.remove(&(at, tag));
                 return;

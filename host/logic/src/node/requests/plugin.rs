@@ -244,12 +244,14 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
-        // Any node deduplicates a request that is marked as a retry, so the client may safely try another node.
+        // A request that is marked as a retry needs no "outcome unknown" error. Every node deduplicates such a request,
+        // so the client may safely try another node.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Where an earlier attempt of the operation ran, if this node has seen one and cannot serve the retry itself.
+    /// Returns whether this node forwarded or coordinated an earlier attempt of the CRDT operation. `None` if this node
+    /// saw no attempt, or can serve the retry itself.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
@@ -307,8 +309,8 @@ pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
 
 /// Where an earlier attempt of an operation ran.
 pub(crate) enum EarlierAttempt {
-    /// This node forwarded the earlier attempt to an owner.
+    /// This node forwarded the operation's earlier attempt to an owner.
     Forwarded,
-    /// This node coordinated the earlier attempt, and has lost the partition since.
+    /// This node coordinated the operation's earlier attempt, and no longer owns the partition.
     Here,
 }

@@ -26,8 +26,8 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the minimum timestamp that a session's read must see, or zero if tombstone GC has passed that timestamp.
-    /// All owners then agree, and may have purged the tombstone that the session saw.
+    /// Returns the minimum timestamp that a session's read must see, or zero if that timestamp is not above the GC
+    /// watermark. Up to the watermark all owners agree, and they may have purged a tombstone that the session saw.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -103,7 +103,8 @@ impl Node {
             return;
         }
         if let ReadOutcome::StaleEpoch { current } = outcome {
-            // Keep the read running: owners that are still in this node's epoch may complete the quorum.
+            // An owner is in a later epoch, but the read keeps running. Owners that are still in this node's epoch may
+            // complete the quorum.
             if current > self.state.epoch {
                 self.awaiting_epoch.insert(tag, current);
             } else {

@@ -74,8 +74,8 @@ impl Node {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, superseded } in repairs {
-            // Don't repair versions that tombstone GC has passed: their delete may be purged by now. Anti-entropy
-            // handles them.
+            // Don't repair versions below the GC watermark: a tombstone that deleted them may already be purged.
+            // Anti-entropy handles these versions.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
@@ -119,8 +119,8 @@ impl Node {
         }
     }
 
-    /// Whether `owner` is available, and the read repairs in flight are below their limits. One record may overshoot
-    /// them.
+    /// Whether `owner` is available, and the read repairs in flight are below their limits. The repair of a single
+    /// record may exceed the limits.
     fn may_repair(&self, owner: NodeId) -> bool {
         let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;

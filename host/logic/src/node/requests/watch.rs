@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use log::{ChangeLog, Scope};
 
-/// After its store has refused a write, a node leaves watchers to the other owners for this time.
+/// For this time after its store has refused a write, a node serves no watches. The other owners serve them instead.
 const STORE_PAUSE_US: u64 = 2_000_000;
 /// How often a node checks for partitions that are no longer watched.
 const SWEEP_US: u64 = 1_000_000;
@@ -55,8 +55,8 @@ impl Watches {
 pub(crate) struct WatchOp {
     poll: Poll,
     reset: bool,
-    /// The number of unfinished local writes of versions that this node found on other owners. The reply waits for
-    /// them.
+    /// The number of unfinished local writes that store versions found on other owners. The reply to the watcher waits
+    /// for these writes.
     writes: usize,
     answer: Option<Polled>,
 }
@@ -121,7 +121,8 @@ impl Node {
         is_admitted && store_works && assigned.read.contains(&self.me) && reached >= usize::from(assigned.r)
     }
 
-    /// A watcher's position in this node's change log. `None` if its cursor is from another node or an earlier process.
+    /// A watcher's position in this node's change log. `None` if the watcher's cursor is from another node, or from
+    /// before this node restarted.
     fn position(&self, cursor: &Cursor) -> Option<u64> {
         let is_ours = |source: &Source| source.node == self.me && source.incarnation == self.incarnation;
         cursor.source.filter(is_ours).map(|source| source.position)
@@ -176,8 +177,8 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Begins or continues a replay, the rescan of all watched keys. It survives an overflow of the change log, so a
-    /// slow watcher still makes progress.
+    /// Begins or continues a replay, the rescan of all watched keys. A replay continues even if the change log
+    /// overflows, so a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
@@ -196,8 +197,8 @@ impl Node {
         }
     }
 
-    /// Stores the versions that a rescan for a watcher found only on other owners. Otherwise a late write could show
-    /// the watcher an older version.
+    /// Stores locally the versions that a rescan of the watched keys found only on other owners. Otherwise a delayed
+    /// write to this node could show the watcher an older version after a newer one.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -212,7 +213,8 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // Only anti-entropy may copy versions that tombstone GC has passed. The watcher retries until they arrive.
+            // Only anti-entropy may copy versions below the GC watermark. The watcher retries until anti-entropy has
+            // copied them.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -220,8 +222,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // The causal context deletes superseded versions, so write it only with the last of the versions that
-            // replace them.
+            // Storing the causal context deletes the superseded versions. So attach the context only to the last write,
+            // when all their successors are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }

@@ -39,15 +39,16 @@ pub(crate) struct ApplyInput {
 }
 
 impl ApplyInput {
-    /// Returns the CRDT operation for the local store, the context that it supersedes, and a retry's fencing timestamp.
+    /// Builds the CRDT operation for the local store. Also returns the causal context that the operation supersedes,
+    /// and the fencing timestamp if the operation is a retry.
     fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
         let Self { versions: mut seen, mut context, dedup } = self;
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
         let mut action = ApplyAction::Operate(operation);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
             action = ApplyAction::Rewrite(dot);
-            // Merge the quorum read with the record of the replica that applied the earlier attempt. Each side drops
-            // the versions that the other side has superseded.
+            // Merge the result of the quorum read with the record of the replica that applied the earlier attempt. A
+            // version is dropped if the read or the record has superseded it.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -210,8 +211,8 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // Once the client has its reply, the write is sent like a repair, which an owner merges even if it has a newer
-        // version. The write is already ordered after all writes that were acknowledged before it.
+        // After the reply to the client, send the write as a repair. An owner merges a repair even if it has a newer
+        // version. This is safe, because the write is already ordered after all writes that were acknowledged earlier.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -232,7 +233,8 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // Report the local refusal last, because it may end the operation.
+        // Handle a refusal by the local store only after the sends to the peers, because the refusal may end the
+        // operation.
         if refused {
             self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
@@ -252,7 +254,8 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // A stored timestamp at the maximum can only be corrupt, and no retry could exceed it. Count it as a refusal.
+        // If an owner reports the highest possible timestamp, its record is corrupt, and no retry could exceed that
+        // timestamp. Count the answer as a refusal.
         let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -301,8 +304,7 @@ impl Node {
         let Some(mut taken) = self.remove_op(tag) else { return };
         let Kind::Write { op, .. } = &mut taken.kind else { return };
         let Version { value, expires_ms, .. } = op.version.clone();
-        // Exceed the previous attempt's timestamp too, which may be too far ahead for this node's clock to have
-        // followed.
+        // The new timestamp must also exceed that of the previous attempt, which may be ahead of this node's clock.
         let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
             version.dot = op.version.dot;

@@ -146,7 +146,7 @@ fn a_write_is_retimestamped_above_an_owners_later_timestamp() {
     let (_, after) = own_write(&again);
     assert!(after.written > latest && after.dot != before.dot && after.value == before.value);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
-    // Answers to the first attempt are ignored.
+    // The coordinator ignores answers to the write's first attempt.
     assert_eq!(solo.store_local(&out), []);
     assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Stored), []);
     solo.store_local(&again);

@@ -295,7 +295,7 @@ fn hints_of_a_removed_member_are_removed_and_no_more_are_kept() {
     let out = fixture.solo.set_state(&state);
     fixture.work(out);
     assert_eq!((fixture.pending(), fixture.disk.hints().len(), fixture.dropped(HintDropped::Removed)), (0, 0, 2));
-    // The ring still lists the removed node 3 as an owner, but a new write must leave no hint for it.
+    // Node 3 was removed, but the ring still lists it as an owner. A new write must leave no hint for node 3.
     fixture.put("3");
     assert_eq!((fixture.pending(), fixture.disk.hints().len()), (0, 0));
 }

@@ -29,7 +29,8 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// A version written through node 1. It is concurrent with those of `eggs` and `deleted`, from nodes 2 and 3.
+/// A version written through node 1. It is concurrent with the test versions `eggs()` from node 2 and `deleted()` from
+/// node 3.
 fn milk() -> Version {
     version(1, 3, Hlc(7), Some("milk"))
 }

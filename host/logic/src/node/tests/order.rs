@@ -54,8 +54,8 @@ fn put(value: &'static str, deadline_ms: u64) -> Request {
     Request { quorum: Some(3), deadline_ms: Some(deadline_ms), request_id, ..Request::new(operation) }
 }
 
-/// Nodes 1 and 2 store `A`, and a client reads it. Then `B` overwrites it on all three nodes. Returns the delayed write
-/// of `A` to node 3.
+/// Nodes 1 and 2 store the value `A`, and a client reads it. Then the value `B` overwrites `A` on all three nodes.
+/// Returns the cluster, and the delayed message that writes `A` to node 3.
 fn overwritten(deadline_ms: u64) -> (TestCluster, Wire) {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.submit(1, 1, put("A", deadline_ms));

@@ -117,7 +117,7 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
     assert_eq!(solo.node.stats().forks, 2);
-    // A node that was never in the peer's epoch cannot tell whether the peer's ring has diverged.
+    // A node that never saw the peer's epoch cannot detect whether the peer's ring has diverged.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.stats().forks, 0);

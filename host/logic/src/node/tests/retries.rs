@@ -65,7 +65,7 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     );
 }
 
-/// A read that is resent after a reconnect carries the current epoch, but still counts answers from its old epoch.
+/// R can grow while a read runs. So a read that started two epochs ago must restart, and not count its old answers.
 #[test]
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));

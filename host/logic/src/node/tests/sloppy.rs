@@ -75,7 +75,8 @@ fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     assert!([x, y].contains(&fallback) && [b, c].contains(&owner));
     assert_eq!(reply(&solo.store_local(&out)), None);
     assert_eq!(acks(&solo.written(fallback, tag, STORED)), (1, 1));
-    // One fallback node completes the quorum. The second owner that is down gets an ordinary hint, outside of W.
+    // One fallback node completes the quorum. The coordinator stores a hint for the second owner that is down, and that
+    // hint does not count towards W.
     let pending: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
     assert_eq!(pending, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }
@@ -181,7 +182,7 @@ fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
         other => panic!("{other:?}"),
     };
     assert_eq!(to, a);
-    // A hint that counted towards a quorum stays until the owner has stored it, however the owner refuses it.
+    // A hint that counted towards a quorum is kept after any refusal, until the owner has stored the write.
     solo.written(a, tag, WriteOutcome::Refused(Refused::TooManySiblings));
     assert_eq!(solo.node.hints().count(), 1);
 }
@@ -252,7 +253,8 @@ fn a_counted_hint_goes_to_a_new_owner_if_its_owner_has_left() {
     assert!(is_owner.contains(&true) && is_owner.contains(&false), "{is_owner:?}");
 }
 
-/// Checks the delivery of a hint whose owner has left. Returns whether the fallback node became an owner.
+/// Checks that a fallback node delivers a hint after the hint's owner has left the cluster. Returns whether the
+/// fallback node has itself become an owner of the key.
 fn deliver_orphan_hint(fallback: NodeId) -> bool {
     let (mut state, [a, _, _], _) = five();
     let (mut solo, out) = send_hint_to(Limits::default(), fallback, a, key("k"), version());

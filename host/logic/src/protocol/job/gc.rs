@@ -33,14 +33,15 @@ pub enum GcWork {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
-    /// The epoch and timestamp up to which all owners of the partition agree. Only tombstones up to there are removed.
+    /// The GC watermark: the epoch and timestamp up to which all owners of the partition agree. Later tombstones are
+    /// kept.
     pub watermark: Watermark,
     /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
     /// Scan all records instead of the tombstone index, because this node has no record of an earlier purge of the
     /// partition.
     pub whole: bool,
-    /// The purge resumes after this key. Empty: from the start.
+    /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,
 }
 
@@ -55,7 +56,7 @@ pub enum GcOutcome {
         /// The earliest timestamp among the hints of later epochs that are still stored.
         least: Option<Hlc>,
     },
-    /// A hint of the requested epoch or earlier is still stored for this owner.
+    /// This node still stores a hint for this owner from the checked epoch or an earlier one.
     HintPending(NodeId),
     Flushed,
     Purged {

@@ -83,7 +83,7 @@ pub enum HintOutcome {
     },
     /// Some of an owner's hints were removed.
     Forgotten {
-        /// Whether hints for the owner may be left.
+        /// Whether the store may still hold more hints for the owner.
         more: bool,
     },
     /// The store returned an error. Nothing was changed.

@@ -156,8 +156,8 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // No watcher needs a notification: the node ends the watches of a lost partition or a dropped keyspace
-                // first.
+                // No watcher needs a notification. The node ends the watches of a lost partition or a dropped keyspace
+                // before it removes the records.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },

@@ -44,11 +44,11 @@ pub enum MoveWork {
 /// small replication factor, and keep it for the others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceFilter {
-    /// Remove only keyspaces whose replication factor is below this value. If the factor has grown meanwhile, the
-    /// keyspace stays.
+    /// Remove only the records of keyspaces whose replication factor is below this value. So a keyspace whose factor
+    /// has since grown to this value keeps its records.
     pub below: u8,
-    /// Remove only these keyspaces, whose owners are known to have the records. If another keyspace's replication
-    /// factor has shrunk meanwhile, this node may have the only copy of its records.
+    /// Remove only the records of these keyspaces, because their owners are known to have copies. For a keyspace whose
+    /// replication factor has shrunk since then, this node may have the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 

@@ -32,8 +32,9 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// The dots of versions that must already be stored. Without them, the write's causal context would delete versions
-    /// whose successors are missing. Empty if the context belongs to this version alone.
+    /// The write is applied only if the versions with these dots are already stored. Otherwise the write's causal
+    /// context would delete versions whose successors are missing. Empty if the context belongs to the written version
+    /// alone.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -45,11 +46,10 @@ pub struct WriteJob {
 /// node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
-    /// The versions that the quorum read before the operation returned. The write supersedes the causal context of that
-    /// read.
+    /// The versions that the operation's quorum read returned. The write supersedes the causal context of that read.
     pub seen: Vec<Version>,
     pub action: ApplyAction,
-    /// The client connection that sent the operation, to which plugin failures are attributed.
+    /// The client connection that sent the operation. A plugin failure is attributed to this connection.
     pub connection: u64,
 }
 

@@ -90,7 +90,8 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// When to fsync the partitions that tombstone GC has compared: once no comparison runs, or after `move_retry_ms`.
+    /// The time at which to fsync the partitions that tombstone GC has compared. The fsync waits for the running
+    /// comparisons, but at most for the retry interval `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -175,7 +176,7 @@ impl Node {
     pub(crate) fn gc_compared(&mut self, step: &Step<'_>, (partition, node): Pair, end: Option<End>) {
         let now = step.now.mono_us;
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
-        // The comparison may have started before a ring change.
+        // Ignore the result of a comparison that is no longer awaited, such as one from before a ring change.
         if one.phase != Phase::Comparing(node) {
             return;
         }
@@ -199,7 +200,7 @@ impl Node {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // The comparisons of this partition may have restarted during the fsync.
+            // Skip a partition whose comparisons with its other owners restarted during the fsync.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }

@@ -84,7 +84,7 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
         );
     }
     assert!(merge_writes(cluster.disk(2).ports(&FakeResolver::Work), &jobs(timestamp.0 + 1, None)).0[0].is_stored());
-    // The clocks of idle nodes don't advance, so they pass the tombstone's timestamp one epoch later.
+    // The clocks of idle nodes don't advance. So the clocks need one more epoch to pass the tombstone's timestamp.
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);
@@ -157,7 +157,7 @@ fn a_node_is_not_drained_of_an_epoch_while_it_keeps_a_hint_of_it() {
     let version = Version { epoch, ..version(1, 9, timestamp, Some("hinted")) };
     let Version { dot, written, .. } = version;
     let partition = key("k").place(PARTITION_BITS).partition;
-    // No node has this id, so the hint is never delivered.
+    // The hint's owner, node 9, does not exist. So the hint is never delivered.
     let id = crate::protocol::job::HintId { owner: NodeId(9), partition, epoch, written, dot };
     let kept = crate::protocol::job::Hint { id, key: key("k"), version, superseded: Context::default(), counted: true };
     let work = |work| [crate::protocol::job::HintJob { job: JobId(1), work }];

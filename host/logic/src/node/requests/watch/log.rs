@@ -27,7 +27,7 @@ impl Scope {
         Self { keyspace: span.keyspace, partition: span.partition, bucket: only.map(|place| place.bucket) }
     }
 
-    /// The two sets of watched keys that a write can affect: its whole partition, and its hash bucket alone.
+    /// The two watch scopes that a write affects: the key's whole partition, and the key's hash bucket.
     pub(super) fn around(keyspace: KeyspaceId, Place { partition, bucket }: Place) -> [Self; 2] {
         [None, Some(bucket)].map(|bucket| Self { keyspace, partition, bucket })
     }
@@ -48,7 +48,7 @@ pub(super) struct ChangeLog {
 /// The change log entries of one watched partition or hash bucket.
 #[derive(Debug, Default)]
 struct Feed {
-    /// The log position from which no entry of this partition or bucket is missing.
+    /// From this position on, the change log has every entry of this partition or bucket.
     first: u64,
     entries: VecDeque<Entry>,
     /// The watch requests that wait for a change, each with its key range.
@@ -83,8 +83,8 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Skip one position. This invalidates cursors from before logging was interrupted, which may have missed
-            // changes.
+            // Skip one log position to invalidate older cursors. Those cursors may have missed changes while these keys
+            // were not logged.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
@@ -127,7 +127,8 @@ impl ChangeLog {
         {
             feed.first = oldest.position + 1;
             self.bytes -= ENTRY_BYTES + oldest.engine_key.len();
-            // A partition that was hot for a moment must not keep the memory of the whole log.
+            // Release unused capacity. Otherwise a partition that was briefly hot would keep a buffer as large as the
+            // whole change log.
             if feed.entries.capacity() > 4 * feed.entries.len() + 16 {
                 feed.entries.shrink_to_fit();
             }
