@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
-/// Few partitions, so that even a handful of keys share partitions.
+/// Tests use only 16 partitions, so that even a handful of keys share partitions.
 pub(crate) const PARTITION_BITS: u8 = 4;
 
 /// A last-write-wins keyspace.
@@ -105,7 +105,7 @@ impl HoldsDigests for Disk {
 }
 
 impl Disk {
-    /// Runs `ask` on the disk's digest table, which is loaded first if necessary.
+    /// Passes this test disk's digest table to the closure `ask`. Loads the table first if necessary.
     pub(crate) fn digests<T>(&self, ask: impl FnOnce(&mut DigestTable) -> T) -> T {
         let mut digests = self.digests.lock().unwrap();
         ask(digests.get_or_insert_with(|| DigestTable::open(self, COPIES).unwrap()))
@@ -268,7 +268,7 @@ pub(crate) enum FakeResolver {
     Work,
     /// Every call fails.
     Fail,
-    /// Every result has a row index that is out of range.
+    /// The resolver picks a version by an index that is out of range.
     Nonsense,
     /// The resolver returns one verdict too few, or a merge that keeps no version.
     Short,

@@ -48,7 +48,8 @@ pub const SIBLINGS_MAX: usize = 64;
 /// between nodes, even after merging the records of diverged owners.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// A version that may end up in the record. `fresh` is `None` if its value is only in the store.
+/// A version that the merge may keep in the record. The field `fresh` holds the version with its value, or `None` if
+/// the value is only in the store.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
@@ -144,7 +145,7 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     for (i, job) in jobs.iter().enumerate() {
         let key = job.key.engine_key(ports.partition_bits);
         let slot = slots.entry(key).or_insert_with_key(|key| Slot::open(ports, key, i, job));
-        // The keyspace's resolver may change between two jobs. The policy of the last job applies.
+        // A keyspace's resolver may change between two write jobs for one record. The merge uses the last job's policy.
         slot.policy = job.policy;
         outcomes.push(match &job.apply {
             Some(apply) => slot.apply(i, job, apply, ports, &mut collector),
@@ -201,8 +202,9 @@ fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [Wr
 }
 
 fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
-    // A superseded or duplicate version needs no write. But its acknowledgement promises that the stored version is as
-    // durable as requested. That version may have been written without an fsync, so even an empty batch is synced.
+    // A superseded or duplicate version needs no write. But acknowledging such a version promises that the stored
+    // record is as durable as requested. The record may have been written without an fsync, so even an empty batch is
+    // synced if a job requires an fsync.
     if batch.is_empty() && durability == Durability::Os {
         return true;
     }
@@ -328,8 +330,8 @@ impl Slot {
         }
     }
 
-    /// Inserts a version, ordered by dot. With `replaces`, a different version under the same dot is silently corrupt
-    /// and is overwritten.
+    /// Inserts a version into the record, in the order of dots. If `replaces` is set, a different version with the same
+    /// dot counts as silently corrupt, and is overwritten.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -348,18 +350,20 @@ impl Slot {
     fn keep(&mut self, row: usize) {
         let only = self.candidates.swap_remove(row);
         if self.policy.causal {
-            // Supersede the losers, so that an owner that lacks the winner can't bring them back.
+            // Mark the losing versions as superseded, so that an owner that lacks the winning version can't restore
+            // them.
             self.candidates.drain(..).for_each(|c| self.superseded.add(c.row.dot));
             self.superseded_grew = true;
         }
-        // The record changes if the winner is new, or if a stored version lost.
+        // The record must be rewritten if the winning version is new, or if a stored version lost the conflict.
         self.changed =
             self.superseded_grew || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
         self.candidates.clear();
         self.candidates.push(only);
     }
 
-    /// Refuses this record's writes if one is from a client and the siblings would exceed [`SIBLINGS_MAX`].
+    /// Refuses all writes to this record if the record would have more than [`SIBLINGS_MAX`] siblings. The limit
+    /// applies only if at least one write is from a client.
     fn limit_siblings(&mut self) {
         if self.from_client && self.candidates.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);

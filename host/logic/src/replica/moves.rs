@@ -89,7 +89,8 @@ impl Phase {
 /// The reason why a move has stalled. The node retries the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MoveError {
-    /// This node has no connection to an owner. Only gossip decides whether that owner is down.
+    /// This node has no connection to an owner of the moving partition. That owner may still be up: only gossip
+    /// declares a node down.
     #[error("this node has no connection to {0}; it tries again")]
     Unreachable(NodeId),
     /// The comparison with an owner was refused, or its connection broke.

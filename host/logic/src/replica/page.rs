@@ -58,7 +58,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
         if let Err(error) = done {
             return (PageOutcome::Refused(refusal(&error)), None);
         }
-        // Each bucket has a few records of other keyspaces. Seek over them.
+        // Keyspaces are interleaved in each bucket. Seek past the records of other keyspaces.
         match elsewhere.and_then(|met| next_place(ports, span, &met)) {
             Some(next) if next > at => at = next,
             _ => break,
@@ -67,7 +67,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// The engine key to seek to after `met`, a record of another keyspace, to reach the requested keyspace again.
+/// Returns the engine key at which the requested keyspace continues. `met` is the key of another keyspace's record, at
+/// which the scan stopped.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -79,8 +80,8 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// The fingerprints of the coordinator's records that this read has not found yet, with their positions in the
-    /// request.
+    /// The fingerprints of records that the coordinator already has, and that this scan has not reached yet. Each maps
+    /// to its position in the coordinator's request.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,

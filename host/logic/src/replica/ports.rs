@@ -34,7 +34,7 @@ pub trait MetaCache: Send + Sync {
     /// Caches the metadata of a record. The cache may evict other entries.
     fn put(&self, key: &[u8], meta: RecordMeta);
 
-    /// Removes the entry of the record with this engine key.
+    /// Removes the cached metadata of the record with this engine key.
     fn forget(&self, key: &[u8]);
 
     fn clear(&self);

@@ -82,7 +82,8 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// The change that deletes a dropped partition's markers of records that were restored but not yet compared.
+/// Returns the store change that deletes a dropped partition's *unsure* markers. Such a marker means that scrub has
+/// restored a record, but has not yet compared it with the other owners.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }
@@ -204,7 +205,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         let done = ports.store.apply(ports.digests.stage(deltas), Durability::Sync);
         ports.digests.finish(done.is_ok());
         done?;
-        // The cache may describe records that the disk has lost.
+        // Clear the metadata cache, because it may describe records that the disk has lost.
         ports.meta_cache.clear();
     }
     for key in &checked.damaged {

@@ -19,8 +19,8 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// The key to seek to after all records with this prefix: the start of the next wanted keyspace. `first` returns the
-/// lowest wanted keyspace id at or above its argument.
+/// Returns the engine key at which the next wanted keyspace starts, after all records whose keys begin with `prefix`.
+/// The callback `first` returns the lowest wanted keyspace id at or above its argument.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));

@@ -58,7 +58,7 @@ pub struct Findings {
     pub differs: u64,
     /// The latest conflicts that the shadow plugin resolved differently from the active plugin.
     pub samples: Vec<Sample>,
-    /// The error if the shadow plugin failed. It applies to all conflicts of the call.
+    /// The shadow plugin's error, if the call to the plugin failed. All conflicts in that call then count as failed.
     pub failure: Option<ResolveError>,
 }
 
@@ -115,7 +115,8 @@ fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> 
 pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// The calls of value resolvers and data types for shadow plugins to repeat, one conflict per entry.
+    /// The recorded calls to value resolvers and data types, which shadow plugins will repeat. Each entry is one
+    /// conflict.
     by_value: Vec<Trial>,
 }
 
@@ -200,7 +201,7 @@ impl Trial {
         }
     }
 
-    /// The last of these conflicts, with the active resolver's verdict. `None` if the plugin is a data type.
+    /// The last conflict of this trial, with the active resolver's verdict. `None` if the plugin is a data type.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {

@@ -68,7 +68,8 @@ pub enum End {
     PluginDrift,
     /// The peer refused a request.
     Refused(SyncRefused),
-    /// The local store failed to read, or has records of a later epoch, so that the range has no digests.
+    /// This node has no digests for the compared range. Either a read of the local store failed, or the store has
+    /// records of a later epoch than the range covers.
     Unready,
     /// An answer did not match its request.
     InvalidAnswer,
@@ -106,7 +107,7 @@ pub struct Session {
     plugin_hash: u64,
     nonce: u64,
     steps_max: u32,
-    /// The local digests, kept until the peer has answered the root request.
+    /// This node's bucket digests, kept until the peer has answered the request that compares the root digests.
     local_digests: BucketDigests,
     /// Buckets that differ and have records on both owners. They are compared by sketches (digests of key slices).
     plan: VecDeque<u16>,
@@ -117,15 +118,17 @@ pub struct Session {
     /// The peer's lists of record fingerprints, for the buckets in which the peer may still lack records.
     lists: Vec<List>,
     /// The engine key up to which this node has sent the records that the peer lacks. `None` until this node has
-    /// compared the peer's `lists` with its own records.
+    /// compared the peer's fingerprint lists with the local records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
-    /// The engine key up to which this node has received the records in `wants`.
+    /// The engine key up to which this node has received the records that it requested from the peer.
     received_upto: Bytes,
-    /// Whether the size limit cut off an answer before it had all the records that the peer's merge had changed.
+    /// Whether the size limit cut off an answer from the peer. Such an answer omits some records that changed when the
+    /// peer merged this node's versions.
     truncated: bool,
-    /// For each bucket, how often it was compared again because a wanted record changed during the session.
+    /// The number of repeated comparisons of each bucket. A bucket is compared again if a requested record changed
+    /// during the session.
     replaced: BTreeMap<u16, u8>,
     /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
     partition_bits: u8,
@@ -138,7 +141,7 @@ pub struct Session {
     refused: usize,
     /// The number of versions in the peer's last answer.
     offered: usize,
-    /// The number of consecutive answers from the peer whose records the local disk all refused.
+    /// The number of consecutive answers from the peer of which the local disk stored no record.
     failed_merges: u32,
 }
 
@@ -148,7 +151,8 @@ enum Way {
     Pull,
 }
 
-/// The queues of buckets that are transferred whole, without a comparison. All pushes precede the pulls.
+/// The queues of buckets that are transferred whole, without a comparison. This node sends all its queued buckets
+/// before it fetches any.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
     /// Buckets to send, in ascending order.
@@ -181,7 +185,8 @@ impl Bulk {
 
 /// The maximum number of buckets that one request compares or transfers. The size limit may allow fewer.
 const PAGE_BUCKETS: usize = 64;
-/// The approximate maximum of records that one request fetches by fingerprint. More would not fit into the answer.
+/// The approximate maximum number of records that one request fetches by fingerprint. More records would not fit into
+/// the peer's answer.
 const WANTS_MAX: usize = 4_096;
 /// A bucket that keeps changing is compared this many times, and then fetched whole.
 const ATTEMPTS_MAX: u8 = 4;
@@ -251,8 +256,9 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // When this node fetches a moving partition, only its own refusals count. The previous owners may refuse
-            // records because their disks stay full until the move completes.
+            // When this node fetches a moving partition, only records that the local disk refused make the session
+            // incomplete. The previous owners may refuse records, because their disks stay full until the move
+            // completes.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
@@ -379,8 +385,9 @@ impl Session {
 
     /// Plans which records to hand over, from the peer's lists of fingerprints, one list per bucket.
     ///
-    /// If the first list is truncated, a retry would not list more, so its bucket is pushed whole. Other truncated
-    /// lists are requested again, until each is complete or comes first.
+    /// The size limit of an answer may truncate lists. If the answer's first list is truncated, a retry would not list
+    /// more, so that list's bucket is sent whole. Any other truncated list is requested again, until it is complete or
+    /// is the first list of an answer.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -399,7 +406,8 @@ impl Session {
         self.sent_upto = Some(next);
     }
 
-    /// Sends `records` to the peer, and requests as many missing records as may fit into the answer.
+    /// Sends `records` to the peer. The same message requests records that this node lacks, as many as may fit into the
+    /// peer's answer.
     fn repair(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
         let Self { range, nonce, .. } = *self;
         self.stats.sent += records.len() as u64;
@@ -414,8 +422,8 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the received records from the first `asked` entries of `wants`. The peer has answered up to the engine
-    /// key `next`.
+    /// Removes the received records from the list of records to fetch. The last request covered the first `asked`
+    /// buckets of that list, and the peer has answered up to the engine key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -429,8 +437,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // A requested record that did not arrive has changed since the peer listed it, by a client's write or a repair.
-        // Compare its bucket again if a move needs every record, or if a truncated answer omitted some.
+        // If a requested record did not arrive, a write or a repair has changed the record since the peer listed it.
+        // Compare the record's bucket again in two cases: a partition move needs every record, or a truncated answer
+        // omitted records.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -440,8 +449,8 @@ impl Session {
         self.received_upto = if more { next } else { Bytes::new() };
     }
 
-    /// Queues a bucket for another comparison. A hot key changes before every fetch, so after [`ATTEMPTS_MAX`] attempts
-    /// the whole bucket is fetched instead.
+    /// Queues a bucket for another comparison. A frequently written record can change between every comparison and
+    /// fetch. So after [`ATTEMPTS_MAX`] attempts, the whole bucket is fetched instead.
     fn compare_again(&mut self, bucket: u16) {
         let times = self.replaced.entry(bucket).or_default();
         *times += 1;

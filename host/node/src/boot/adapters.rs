@@ -148,7 +148,7 @@ fn earlier(
     for link in &storage.earlier {
         let OpenedAdapter { values, engine, .. } = load(sandbox, link, storage)?;
         if engine.is_some() {
-            // Plugin engines are loaded by `engines`.
+            // Skip a plugin that implements a storage engine. The function `engines` loads such plugins.
             continue;
         }
         let values = values.with_context(|| {

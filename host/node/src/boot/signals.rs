@@ -22,8 +22,8 @@ impl StopSignals {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for a stop signal, keeps serving as "not ready" for `drain`, then sets `stop`. A second signal ends the
-    /// wait.
+    /// Waits for SIGTERM or SIGINT, then sets the flag `stop` after the period `drain`. During that period, the node
+    /// keeps serving but reports that it is not ready. A second signal ends the period early.
     pub(super) async fn serve(
         mut self,
         stop: watch::Sender<bool>,

@@ -68,8 +68,9 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // An engine's own threads compact, so they get a low priority. There are two exceptions: clients wait for the
-    // thread of a plugin engine, and a shadow engine's speed is compared with the store's.
+    // The threads that an engine spawns run compactions, so they get a low priority. A plugin engine is exempt, because
+    // clients wait for its thread. A store with a shadow engine is exempt, because the speeds of the two engines are
+    // compared.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));
@@ -108,12 +109,12 @@ fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl F
     }
 }
 
-/// Scales a size to between 65 and 100 %, with a different factor for each node.
+/// Scales a memtable size to between 65 and 100 %, with a different factor for each node.
 ///
 /// The owners of a partition get the same writes, and an engine stalls writes while it flushes a full memtable. With
 /// equal memtable sizes, all owners would flush at the same time, and stall the quorum.
 fn staggered(bytes: u64, node: NodeId) -> u64 {
-    // Multiples of the golden ratio's fraction spread evenly, however many nodes there are.
+    // Multiply the node id by the golden ratio. The fractional parts spread evenly over 0..1 for any number of nodes.
     let share = (node.0 as f64 * 0.618_033_988_749_895).fract();
     (bytes as f64 * (1.0 - 0.35 * share)) as u64
 }

@@ -14,7 +14,8 @@ const WAITING_MAX: usize = 16;
 /// A change of the node's state.
 #[derive(Debug)]
 pub(super) enum Notification {
-    /// Sent when the store is open. Waiting for other nodes could deadlock, as systemd may start them only afterwards.
+    /// Sent to systemd as soon as the store is open. Waiting for other nodes first could deadlock, because systemd may
+    /// start those nodes only after this notification.
     Started,
     Reloading,
     Reloaded,

@@ -121,7 +121,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
         disk.lose_power();
         assert_eq!(versions_of(&disk, "k")[0].written, Hlc(10));
     }
-    // With `os`, a duplicate needs neither a write nor an fsync.
+    // With the durability level `os`, a duplicate version needs neither a write nor an fsync.
     commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
     assert_eq!((disk.stats().batches, disk.stats().fsyncs), (1, 0));
 }

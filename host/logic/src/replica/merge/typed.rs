@@ -31,7 +31,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // This outcome is a placeholder: `merge_group` replaces it with the error in `self.failed`.
+            // Writes to this record are refused, for example because reading the record failed. `Stored` is only a
+            // placeholder outcome, which `merge_group` replaces with the refusal.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -70,7 +71,8 @@ impl Slot {
                 }
                 made
             }
-            // This node applied the operation, but the record lacks it. So the local disk has lost data.
+            // This node applied the operation earlier, but the stored record lacks the result. So the local disk has
+            // lost data.
             ApplyAction::Rewrite(dot) if !superseded.covers(*dot) || states.is_empty() => {
                 return WriteOutcome::Refused(Refused::DamagedRecord);
             }
@@ -127,10 +129,11 @@ impl Slot {
         }
     }
 
-    /// Collects the CRDT states that an operation starts from, out of the local record and the coordinator's read.
+    /// Collects the CRDT states that an operation starts from. The states come from two sources: the local record and
+    /// the coordinator's quorum read.
     ///
-    /// A state from one source is omitted if the other source has superseded it. The read's causal context also covers
-    /// the versions that the read returned (`seen`), so those do not count as superseded.
+    /// A state from one source is omitted if the other source has superseded that state. The read's causal context
+    /// covers the versions that the read returned, but those versions do not count as superseded.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));

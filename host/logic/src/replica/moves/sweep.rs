@@ -31,7 +31,8 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // An empty position makes the next job start at the next partition with dropped keyspaces.
+    // If this partition is finished, return an empty resume key. The next job then starts at the next partition that
+    // has records of dropped keyspaces.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
@@ -116,7 +117,8 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Only unknown keyspaces with an id below `next` count as dropped. The last keyspace counts as new.
+        // A keyspace counts as dropped if it is unknown and its id is below the next unassigned keyspace id. The
+        // keyspace with the highest id is unknown too, but counts as newly created.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

@@ -18,7 +18,7 @@ pub enum Called {
     Operation {
         /// The dot and the timestamp of the operation.
         at: (Dot, Hlc),
-        /// The states before the operation. Empty if the key was absent.
+        /// The key's CRDT states before the operation. Empty if the key was absent.
         states: Vec<Bytes>,
         operation: Bytes,
         /// The new state that the keyspace's active plugin returned.

@@ -25,7 +25,7 @@ fn keys() -> impl Iterator<Item = Key> {
     keys_of(crate::testing::LWW)
 }
 
-/// Keys of a keyspace in partition 3.
+/// Generates keys of `keyspace` that hash to partition 3.
 fn keys_of(keyspace: KeyspaceId) -> impl Iterator<Item = Key> {
     let keys =
         (0u64..).map(move |i| Key { keyspace, partition_key: Bytes::from(format!("key {i}")), sort_key: Bytes::new() });
@@ -77,8 +77,8 @@ fn answer(disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> Syn
     }
 }
 
-/// Runs a session between the two stores. `meanwhile` runs before each answer, and returns false to cut the link; the
-/// result is then `None`.
+/// Runs an anti-entropy session between two stores. The callback `meanwhile` runs before each answer of the peer. If
+/// the callback returns false, the session is aborted and the result is `None`.
 fn session(
     pair: (&Disk, &Disk),
     age: Age,
@@ -214,13 +214,13 @@ fn an_empty_owner_is_filled_from_either_side() {
         assert_eq!(end, End::Repaired);
         assert!(equal(&full, &empty));
         assert_eq!(stats.sent + stats.received, keys.len() as u64, "each record travels once");
-        // The transfer covers about 1,000 buckets, and its records fill 13 messages.
+        // The records are spread over about 1,000 buckets, and fill 13 messages.
         assert!(stats.steps < 40, "many buckets to a page: {stats:?}");
     }
 }
 
-/// Keys with the same partition key share a bucket. An initiator with few such keys divides the bucket into few slices,
-/// so the digest of each slice covers many of the peer's keys.
+/// Keys with the same partition key share a bucket, which anti-entropy compares in slices. An initiator with few keys
+/// in the bucket chooses few slices. Each slice then covers many of the peer's keys.
 #[test]
 fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;

@@ -17,13 +17,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// the digests of all slices of the bucket, plus the record fingerprints of one slice.
 pub const SLICE_KEYS: usize = 32;
 
-/// The maximum number of fingerprints that are listed for one slice, which bounds memory. The initiator chooses the
-/// slices, so a bucket in which it has few records can reach this limit. The rest is listed after the initiator has
-/// received more records.
+/// The maximum number of record fingerprints that the peer lists for one slice of a bucket. The limit bounds memory.
+///
+/// The initiator chooses the number of slices from its own record count. So a slice can reach this limit if the
+/// initiator has far fewer records than the peer. The peer lists the rest after the initiator has received more
+/// records.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
-/// The approximate limit on the bytes that one job reads, checked between buckets. The other owner and other sessions
-/// wait for the job.
+/// The approximate limit on the bytes that one anti-entropy disk job reads, checked between buckets. The limit exists
+/// because the other owner and other sessions wait for the job.
 const READ_BYTES_MAX: usize = 256 << 20;
 
 /// Runs one read of an anti-entropy session. The result has at most `bytes_max`, but always one record or bucket.
@@ -125,8 +127,8 @@ impl Scan<'_> {
         copies.is_some_and(|copies| copies >= self.range.copies_min)
     }
 
-    /// Divides a bucket into 2^`bits` slices by key hash, and computes the digest of each. Without `bits`, the bucket's
-    /// size determines the number of slices. Also returns the bytes read.
+    /// Divides a bucket into 2^`bits` slices by key hash, and computes the digest of each slice. If `bits` is `None`,
+    /// the bucket's size determines the number of slices. Also returns the number of bytes read.
     fn sketch(self, bucket: u16, bits: Option<u8>) -> Result<(Sketch, usize), StoreError> {
         let (mut keys, mut read) = (0usize, 0);
         let mut digests = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
@@ -255,7 +257,8 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // The answer is full. The initiator misses the remaining merged records, and compares their buckets again.
+            // The answer has reached its size limit, so omit the remaining merged records. The initiator compares their
+            // buckets again.
             more = true;
             break;
         }

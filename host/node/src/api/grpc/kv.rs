@@ -68,7 +68,8 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Only check that the reply fits in memory. It is reserved with the response body, before the task yields.
+        // Only check that the reply fits the memory limit for unread responses. The response body reserves the memory
+        // later, before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }

@@ -38,7 +38,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
 /// An upper bound on the size of a result, excluding values and tokens.
 const SMALL_RESULT_BYTES: usize = 64;
-/// The initial estimate of a result's size. It lets an idle node admit the maximum of operations in flight.
+/// The initial estimate of a result's size. The estimate is small enough that a session on an idle node may start its
+/// maximum number of concurrent operations.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The most request messages that one poll reads before it yields to other sessions.
 const FRAMES_PER_POLL: usize = 64;
@@ -193,7 +194,8 @@ impl<I> Session<I> {
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // This releases the result's reserved memory. The response body reserves its own within the same poll.
+            // Dequeuing a result releases its memory reservation. The response body makes a new reservation within the
+            // same poll.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

@@ -134,7 +134,7 @@ pub(super) async fn set_text(
         let (mut key, mut value) = (params.take("key"), params.take("value"));
         let options = Some(write_options(&mut params, &headers)?);
         if method == Method::POST && value.is_none() {
-            // Percent-encoding can triple the size of a form.
+            // Allow three times the key and value limits, because percent-encoding can triple the size of a form.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
             let body = read_body(&handle, body, max).await?;
             if is_form(&headers) && key.is_none() {
@@ -156,7 +156,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Only check that the reply fits the memory limit. Its memory is reserved with the body, before the task yields.
+    // Only check that the reply fits the memory limit for unread responses. The response body reserves the memory
+    // later, before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

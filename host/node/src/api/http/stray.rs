@@ -13,15 +13,16 @@ use tonic::body::Body;
 
 /// How long a misdirected gRPC connection stays open.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most concurrent calls on a misdirected connection.
+/// The maximum number of concurrent calls from a gRPC client that connected to the HTTP port by mistake.
 const STREAMS_MAX: u32 = 8;
 
 /// Whether the client starts with the HTTP/2 preface. gRPC needs HTTP/2, which this port does not serve.
 pub(super) async fn speaks_http2(stream: &Stream) -> bool {
-    // With TLS, the handshake has already rejected HTTP/2 clients.
+    // A TLS connection needs no check, because the TLS handshake has already rejected HTTP/2 clients.
     let Some(stream) = stream.plain() else { return false };
     let mut head = [0; 4];
-    // Clients send their first bytes together. If the bytes arrive separately, the HTTP/1 parser rejects them.
+    // One peek is enough, because clients send the HTTP/2 preface in one piece. If the preface arrives split, the
+    // HTTP/1 parser rejects it.
     matches!(stream.peek(&mut head).await, Ok(4) if head == *b"PRI ")
 }
 

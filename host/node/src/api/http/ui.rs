@@ -37,7 +37,7 @@ static FILES: &[(&str, &str)] = files![
 ];
 
 pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 3] {
-    // All links are relative, so a proxy may serve the node below a path.
+    // All links of the dashboard are relative, so a reverse proxy may serve the dashboard under a path prefix.
     [("/ui", get(async || Redirect::temporary("ui/"))), ("/ui/", get(file)), ("/ui/{file}", get(file))]
 }
 

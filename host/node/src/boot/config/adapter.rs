@@ -43,7 +43,7 @@ impl TryFrom<String> for Adapter {
             "compress" => Ok(Self::Compress),
             "encrypt" => Ok(Self::Encrypt),
             "bitcask" => Ok(Self::Bitcask),
-            // A text with a comma is a list from the command line, not a path.
+            // A value with a comma is not a path, but a list of adapters from the command line.
             path if (path.contains('/') || path.ends_with(".wasm")) && !path.contains(',') => {
                 Ok(Self::Component(path.into()))
             }
@@ -73,7 +73,7 @@ impl fmt::Display for Adapter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     pub adapter: Adapter,
-    /// Passed to the adapter unchanged.
+    /// Options that the node passes to the adapter unchanged.
     pub options: BTreeMap<String, String>,
     /// Key files whose contents are passed to the adapter. Each holds 32 bytes as hex or base64, and must not be
     /// world-readable.

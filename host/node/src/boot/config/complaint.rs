@@ -1,4 +1,4 @@
-//! The result of a failed check of the configuration, and the check of a numeric range.
+//! Defines the error type of configuration checks, and checks that a numeric setting is within its range.
 
 /// A validation error: the settings involved, and a message that follows the name of the first one.
 pub(super) type Complaint = (&'static [&'static str], String);

@@ -23,7 +23,7 @@ impl Config {
         }
     }
 
-    /// The problems that would keep a start from reading its keys or using its data directory.
+    /// Lists the problems that would keep a starting node from reading its key files or using its data directory.
     pub(super) fn file_complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
         if let Some(why) = data_dir_problem(&self.node.data_dir) {

@@ -130,11 +130,11 @@ pub struct Listen {
     pub http: SocketAddr,
     /// The host name or IP address at which others reach the client, peer and HTTP ports.
     pub advertise: Option<String>,
-    /// The advertised `host:port` of `client`. Overrides `advertise`.
+    /// The `host:port` that this node advertises for its gRPC client port. Overrides the setting `advertise`.
     pub advertise_client: Option<String>,
-    /// The advertised `host:port` of `peer`. Overrides `advertise`.
+    /// The `host:port` that this node advertises for its peer port. Overrides the setting `advertise`.
     pub advertise_peer: Option<String>,
-    /// The advertised `host:port` of `http`. Overrides `advertise`.
+    /// The `host:port` that this node advertises for its HTTP port. Overrides the setting `advertise`.
     pub advertise_http: Option<String>,
     /// Origins whose web pages may write through HTTP, in addition to this node's own origin.
     pub http_origins: Vec<String>,
@@ -187,7 +187,8 @@ pub struct Cluster {
     pub second_key_file: Option<PathBuf>,
     /// Create a new cluster if the data directory is empty. Set this on exactly one node.
     pub bootstrap: bool,
-    /// The node with this id acts as if `bootstrap` were set, so that all nodes can share one file. Zero means none.
+    /// The node with this id acts as if `bootstrap` were set, so that all nodes can share one configuration file. Zero
+    /// selects no node.
     pub bootstrap_node: NodeId,
     /// Peer addresses (`host:port`) of some members; one reachable member is enough. With `bootstrap`, the node first
     /// checks that none of them has a cluster, as it may have lost its disk.
@@ -204,7 +205,8 @@ pub struct Cluster {
     pub join_policy: JoinPolicy,
     /// The command to start a node that is down, as suggested in warnings. `{node}` stands for the node's id.
     pub start_command: String,
-    /// For operators who can't log in to nodes: the command that warnings suggest instead of local ones. Empty: none.
+    /// A command such as `kubectl describe pod`, for operators who can't log in to a node's machine. If it is set,
+    /// warnings suggest this command instead of commands that run on that machine.
     pub inspect_command: String,
 }
 

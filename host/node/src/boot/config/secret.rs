@@ -109,7 +109,8 @@ pub fn read_key(path: &Path) -> Result<[u8; 32], KeyError> {
     let io = |error| KeyError::Io { path: path.to_owned(), error };
     let file = std::fs::File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o777;
-    // With `fsGroup`, Kubernetes gives the group read and write on each file of a volume.
+    // Allow access by the file's group: with `fsGroup`, Kubernetes makes each file of a volume readable and writable
+    // for the group.
     if mode & 0o007 != 0 {
         return Err(KeyError::Exposed { path: path.to_owned(), mode });
     }

@@ -6,7 +6,7 @@ use tracing::Level;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
-/// The target of the lines that the logger itself writes.
+/// The `tracing` target (module name) shown in the log lines that the logger writes about itself.
 const TARGET: &str = "mks::boot::log";
 
 /// The format of log lines, as set by [`crate::boot::config::LogFormat`]. Each line begins with its timestamp.

@@ -85,7 +85,7 @@ fn directives(level: &str) -> String {
     format!("warn,{OPENRAFT_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
 
-/// Top-level modules of earlier releases, by the folder that holds them today.
+/// The modules that were top-level in earlier releases, grouped by their current parent module.
 const MOVED_MODULES: [(&str, &[&str]); 8] = [
     ("os", &["clock", "priority", "memory", "lifecycle"]),
     ("format", &["size", "keys", "fault", "warning", "cursor", "token", "items"]),
@@ -97,7 +97,8 @@ const MOVED_MODULES: [(&str, &[&str]); 8] = [
     ("boot", &["config", "adapters", "log"]),
 ];
 
-/// Keeps a directive such as `mks::gossip=debug` working, which names a module by its path in an earlier release.
+/// Rewrites a log filter directive that uses a module path of an earlier release, such as `mks::gossip=debug`, to the
+/// current path.
 fn with_present_module(directive: &str) -> String {
     let Some(path) = directive.trim().strip_prefix("mks::") else { return directive.to_owned() };
     let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));

@@ -44,7 +44,7 @@ pub(super) struct Repeated {
     /// The line of the latest occurrence.
     pub(super) line: Vec<u8>,
     pub(super) count: u64,
-    /// The time from the last written line to the latest occurrence.
+    /// The time from when the repeated message was last written to its latest occurrence.
     pub(super) time: Duration,
 }
 

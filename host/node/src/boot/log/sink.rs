@@ -41,7 +41,7 @@ struct Queue {
     closed: bool,
 }
 
-/// The lines that the log thread dequeues at once.
+/// The log lines that the log thread takes from the queue in one step.
 struct Batch {
     lines: VecDeque<Vec<u8>>,
     /// The number of log lines that were dropped after these lines, because the queue was full.
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// The log of the Raft leader during a simulated day in which another node is down.
+    /// Returns the log lines that a Raft leader writes during a simulated day in which another node is down.
     fn day_with_a_dead_node(form: Form) -> Vec<String> {
         let (start, milliseconds) = (Instant::now(), Arc::new(AtomicU64::new(0)));
         let clock = Arc::clone(&milliseconds);

@@ -160,7 +160,8 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     if core.is_leader() {
         return admit(core, &join, release).await;
     }
-    // Record the sender's address first: this node may have just restarted, and its last known leader may be outdated.
+    // Record the joining node's address before looking up the leader. This node may have just restarted, so its last
+    // known leader may be outdated.
     core.discovered.record_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
@@ -188,7 +189,8 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
     // The cluster's feature level may rise between this check and the commit of the join. A joining node that is too
-    // old for the new level then can't apply the log, retries, and fails this check. So it never takes part.
+    // old for the new level then can't apply the log. That node retries its join and fails this check, so it never
+    // becomes active.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());

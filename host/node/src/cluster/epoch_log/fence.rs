@@ -26,8 +26,10 @@ pub(super) async fn watch_fences(core: Arc<Core>) {
     }
 }
 
-/// Returns the reason why this process must stop, if the cluster state shows one. Between calls, `granted` remembers
-/// that the cluster admitted this process, and `leaving` that this node was asked to leave.
+/// Returns the reason why this process must stop, if the cluster state shows one.
+///
+/// Two flags persist between calls. `granted` records that the cluster has admitted this process. `leaving` records
+/// that this node was asked to leave the cluster.
 fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
     let (node, supported) = (core.options.node, core.options.level);
     if state.level > supported {

@@ -118,7 +118,8 @@ pub(super) struct Connection {
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
-    /// The last heartbeat that the peer acknowledged, and its time. `None` if another message was sent afterwards.
+    /// The last heartbeat that the peer acknowledged, and the heartbeat's time. `None` if this node has since sent the
+    /// peer another message.
     last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
@@ -133,7 +134,8 @@ struct Sending {
     answer: JoinSet<Result<Bytes, WireError>>,
 }
 
-/// The content of a heartbeat: the leader's vote, the follower's last entry, and the last committed entry.
+/// The content of a heartbeat: the leader's Raft vote (term and node id), and the log ids of the follower's last entry
+/// and of the last committed entry.
 type Heartbeat = (Vote, Option<LogId>, Option<LogId>);
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;

@@ -181,7 +181,7 @@ fn next_change(
     }
     let membership = metrics.membership_config.membership();
     let left_out = |(node, _): &(&NodeId, &Member)| membership.get_node(&node.0).is_none();
-    // Don't add learners while a join is in progress, because the join adds its node as a learner itself.
+    // Don't add Raft learners while a node is joining, because the join handler adds that node as a learner.
     let none_joins = core.admissions.try_lock().is_ok();
     if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);

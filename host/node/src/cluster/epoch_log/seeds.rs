@@ -41,7 +41,8 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
                 SeedStatus::Cluster(0) => silent.retain(|other| *other != address),
                 SeedStatus::Cluster(cluster) => return Err(StartError::ClusterExists { address, cluster }),
                 SeedStatus::Refused(reason) => return Err(StartError::SeedRefused { address, reason }),
-                // A silent seed may be this node itself under another name, because this node does not serve calls yet.
+                // A seed address that does not respond may be another name for this node, which does not serve calls
+                // yet.
                 SeedStatus::NoResponse(_) if options.wire.is_own(&address).await => {
                     silent.retain(|other| *other != address)
                 }

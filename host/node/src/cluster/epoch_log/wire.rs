@@ -68,7 +68,7 @@ pub enum Kind {
     Vote = 2,
     /// Raft: a chunk of a snapshot.
     Snapshot = 3,
-    /// An entry that is forwarded to the leader.
+    /// A follower forwards a proposed log entry to the leader.
     Propose = 4,
     /// A node requests admission, at its first start or after a restart.
     Join = 5,

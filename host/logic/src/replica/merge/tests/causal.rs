@@ -51,7 +51,7 @@ fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
         commit_group(&disk, &[local_write(12, "bread", &nothing)]),
         [WriteOutcome::DotAllocated { counter: 12 }]
     );
-    // The context covers milk and eggs, but not bread.
+    // This write's causal context covers the siblings "milk" and "eggs", but not the later sibling "bread".
     assert_eq!(
         commit_group(&disk, &[local_write(20, "milk, eggs", &context)]),
         [WriteOutcome::DotAllocated { counter: 13 }]
@@ -272,8 +272,8 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let one = replicated(&local_write(11, "eggs", &seen), 11, false);
     let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
     commit_group(&here, &[one.clone(), two.clone()]);
-    // Anti-entropy sends each version separately, and the superseded dots with the last version. Here the first version
-    // is missing, as if the disk had refused it.
+    // Anti-entropy sends a record's versions one by one, and the superseded dots with the last version. Here the last
+    // version arrives alone, as if the receiver's disk had refused the first version.
     let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -96,7 +96,7 @@ fn a_type_that_refuses_or_fails_changes_nothing() {
         assert_eq!((is_refusal, is_failure), (refused, !refused), "{outcomes:?}");
         assert_eq!(disk.record(&tally()), before);
     }
-    // An invalid state is kept as a sibling, so that an operator can inspect it.
+    // A CRDT state that the data type can't decode is kept as a sibling, so that an operator can inspect the state.
     let strange = WriteJob {
         allocate_dot: None,
         apply: None,
@@ -152,7 +152,7 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     here.restart();
     commit_group(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/12 b"]);
-    // Another replica stores the version that the first attempt produced.
+    // A second replica stores the version that the operation's first attempt produced.
     let copy = replicated(&first, &outcomes[0]);
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     let (dot, record) = dedup(&there, 7).expect("the receipt was replicated with the version");

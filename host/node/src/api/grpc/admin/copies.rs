@@ -1,4 +1,5 @@
-//! Alters a keyspace, and plans the moves that an alteration would cause, mainly for a new replication factor.
+//! Alters a keyspace's settings, and previews the partition moves that new settings would cause. Moves mainly result
+//! from a new replication factor.
 
 use super::AdminService;
 use super::keyspaces::{changed_keyspace, keyspace_response, named};
@@ -44,8 +45,8 @@ impl AdminService {
         }
     }
 
-    /// Tests a new version of a data type on stored values. Clients could not use values that the new version can't
-    /// read.
+    /// Checks that a new version of a data type plugin can read a sample of the keyspace's stored values. Clients would
+    /// lose access to any value that the new version can't read.
     async fn try_data_type(&self, state: &State, id: KeyspaceId, keyspace: &Keyspace) -> Result<(), Fault> {
         let plugin = keyspace.resolver_hash;
         let is_new = |current: &Keyspace| current.is_of_same_type(keyspace) && current.resolver_hash != plugin;

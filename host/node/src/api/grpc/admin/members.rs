@@ -57,8 +57,8 @@ impl AdminService {
         let mut plan = self.planned(&state, &changes).await?;
         let mut seen = request.planned_in.map(Epoch);
         for (granted, change) in changes.iter().enumerate() {
-            // Only the first change is rejected if the epoch has advanced since the operator saw the plan. Later
-            // changes are not checked, because the first one may itself advance the epoch.
+            // Reject the request's first membership change if the epoch has advanced since the operator saw the plan.
+            // Later changes skip this check, because the first change may itself advance the epoch.
             let entry = Entry::Change { request: change.clone(), seen: seen.take() };
             if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
                 let fault = match error {
@@ -186,8 +186,8 @@ fn stalled(load: &Load) -> Option<String> {
     })
 }
 
-/// The error for a request that failed after some of its changes were accepted. The reason must not claim that nothing
-/// was done, because clients would then retry the whole request automatically.
+/// Builds the error for a request that failed after some of its membership changes were accepted. The error's reason
+/// code must not claim that nothing was done, because clients would then retry the whole request automatically.
 fn partly(granted: usize, changes: usize, fault: Fault) -> Fault {
     if granted == 0 {
         return fault;
@@ -206,8 +206,8 @@ fn alive(node: NodeId) -> Fault {
     Fault::new(Reason::NodeAlive, message)
 }
 
-/// Converts a refusal by the epoch log. Once the ring exists, [`Refusal::Order`] means that a member is in the wrong
-/// state.
+/// Converts the epoch log's refusal of a membership change into an error for the client. Once the ring exists,
+/// [`Refusal::Order`] means that a member's state does not allow the change.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),
