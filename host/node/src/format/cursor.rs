@@ -15,7 +15,7 @@ use mks_logic::protocol::watch::{Cursor, Poll};
 const FORMAT: u8 = 1;
 const CHECK: usize = 8;
 
-/// A token is damaged, or belongs to another query.
+/// A continuation token is damaged, or belongs to another range read, scan or watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
 pub struct BadToken;
@@ -74,7 +74,8 @@ pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Resu
     Ok([scope(span, scans), position].concat().into())
 }
 
-/// Encodes the current positions of a watch as a token from which it can resume. `polls` must not be empty.
+/// Encodes the current positions of a watch as a resume token. `polls` holds the next request for each watched
+/// partition, and must not be empty.
 #[must_use]
 pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();

@@ -21,7 +21,8 @@ pub fn parse(text: &str) -> Result<u64, String> {
         _ => return Err(wrong()),
     };
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // Three digits after the point are ambiguous, as the point may be a thousands separator.
+    // Reject three digits after the decimal point: in a size such as `1.500 GiB`, the point may be a thousands
+    // separator.
     if fraction.len() > if shift == 0 { 0 } else { 2 } {
         return Err(wrong());
     }

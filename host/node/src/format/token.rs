@@ -137,7 +137,7 @@ impl Tokens {
     }
 }
 
-/// Creates the tokens in the reply to one request. It holds no state if the reply needs no tokens.
+/// Creates the tokens for the reply to one request. The signer is empty if the reply needs no tokens.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -146,7 +146,8 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// For a paged range or scan: a key range within that query, and whether the query is a scan.
+    /// Set if the request is a paged range read or scan. Holds a key range within the query, and a flag that is true
+    /// for a scan.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }

@@ -86,7 +86,8 @@ impl Code {
         self.row().1
     }
 
-    /// Whether a warning concerns one node or the cluster. An unknown warning from a newer release concerns one node.
+    /// Whether a warning concerns one node or the whole cluster. An unknown warning code from a newer release is
+    /// treated as concerning one node.
     #[must_use]
     pub fn scope_of(warning: &Warning) -> Scope {
         Self::ALL.iter().find(|code| code.word() == warning.code).map_or(Scope::Node, |code| code.row().2)

@@ -30,7 +30,7 @@ const SHIFT_MAX: u32 = 21;
 #[derive(Debug)]
 pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
-    /// How many bytes of the frame header have arrived. The fields below describe the frame's payload.
+    /// How many bytes of the current HTTP/2 frame's header have arrived.
     seen: usize,
     /// Whether the next byte is the length of the padding at the end of the payload.
     padded: bool,
@@ -114,7 +114,8 @@ enum Part {
     /// The first byte of an HPACK header field.
     #[default]
     Field,
-    /// The table index of a whole header field, or a size update of HPACK's dynamic table.
+    /// The parser is reading an HPACK integer with no string after it: the table index of a whole header field, or a
+    /// new size for the dynamic table.
     Known,
     /// The HPACK table index of a header's name. Zero means that a literal name follows.
     NameIndex,
@@ -122,7 +123,7 @@ enum Part {
     Name,
     ValueLength,
     Value,
-    /// Invalid HPACK. The HTTP/2 library rejects the rest.
+    /// The header block is not valid HPACK. The parser skips the remaining bytes, which the HTTP/2 library will reject.
     Unreadable,
 }
 
@@ -132,7 +133,8 @@ struct Block {
     part: Part,
     /// The integer being decoded, or the remaining length of the current string.
     number: usize,
-    /// The bit position of the next seven bits of the HPACK integer, plus one. Zero before the integer's first byte.
+    /// Zero until the first byte of an HPACK integer is read. After that, one more than the left shift for the
+    /// integer's next seven bits.
     shift: u32,
     huffman: bool,
     /// Whether the current field is `:authority`. While the name is being read, whether it matches so far.
@@ -255,8 +257,8 @@ mod tests {
         [&length, text.as_bytes()].concat()
     }
 
-    /// The header block of a call: an indexed method and scheme, a never-indexed header, and the authority with an
-    /// indexed or a literal name.
+    /// Builds the HPACK header block of a gRPC call. The method and the scheme are table indexes, and one extra header
+    /// is marked never-indexed. The name of `:authority` is a literal if `by_name` is set, and otherwise a table index.
     fn block(authority: &str, by_name: bool) -> Vec<u8> {
         let name = if by_name { [&[0x40][..], &string(":authority")].concat() } else { vec![0x41] };
         let path = [&[0x44][..], &string("/mks.v1.Kv/Get")].concat();
@@ -269,7 +271,8 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// The bytes of a connection that sends one header block in every kind of header frame, and also as a body.
+    /// Builds the bytes that a test client sends on one connection. The same header block appears in every kind of
+    /// HTTP/2 header frame, and also as a request body.
     fn connection(authority: &str, by_name: bool) -> Vec<u8> {
         let block = block(authority, by_name);
         let (first, second) = block.split_at(block.len() / 2);

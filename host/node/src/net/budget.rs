@@ -13,10 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// Requests and responses up to this size are accepted until the memory in use reaches twice the budget. So small ones
-/// still succeed while large ones are rejected.
+/// Requests and responses up to this size are accepted until the memory in use reaches twice the budget. Small requests
+/// therefore still succeed while large requests are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// A timeout that is noticed more than this long after its deadline is blamed on this node, and restarts.
+/// If this node notices a message timeout more than this long after the deadline, the node itself was not reading. The
+/// timeout then restarts instead of failing the call.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received
@@ -97,10 +98,11 @@ impl Drop for Share {
     }
 }
 
-/// The body of a gRPC call, charged to the budget. The charge covers the incomplete message and the data that was read
-/// with it.
+/// The request body of a gRPC call, charged to the memory budget. The charge covers the partly received message and any
+/// data that arrived with that message.
 ///
-/// When the service polls for more data, it has consumed the earlier messages, so their bytes are released.
+/// The bytes of earlier messages are released when the gRPC service polls for more data, because the service has
+/// consumed those messages by then.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,
@@ -197,7 +199,8 @@ struct Framing {
 impl Framing {
     const HEAD_BYTES: usize = 5;
 
-    /// Advances over `data`. Returns true if a message ended within it.
+    /// Advances the position in the gRPC message stream by the bytes in `data`. Returns true if a message ends within
+    /// these bytes.
     fn pass(&mut self, mut data: &[u8]) -> bool {
         let mut ended = false;
         while let Some((first, rest)) = data.split_first() {

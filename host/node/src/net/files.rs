@@ -12,7 +12,7 @@ const PARTS: u64 = 4;
 /// The assumed file limit if the operating system reports none. It is the usual limit of a shell.
 const FILES_USUAL: u64 = 1_024;
 
-/// The file limit, after raising it as far as this process may.
+/// The process's limit on open files. The first access raises the limit as far as the operating system allows.
 static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
     let files = raise().unwrap_or_else(|error| {
         tracing::warn!(%error, "can't raise the limit of open files");

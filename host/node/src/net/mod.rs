@@ -48,9 +48,9 @@ const SPARE_TIME: Duration = Duration::from_secs(1);
 /// Whether a connection is within the limit of its port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// Within the limit: the connection may make any request.
+    /// The connection is within the port's connection limit, and may make any request.
     Regular,
-    /// Beyond the limit: the connection may only make health checks.
+    /// The connection exceeds the port's connection limit, and may only make health checks.
     Spare,
 }
 
@@ -186,8 +186,8 @@ pub(crate) async fn linger(mut stream: Stream) {
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// A stream that first replays the bytes that were already read from it (`head`). The callback `change` may modify all
-/// bytes before the reader gets them.
+/// Wraps a stream whose first bytes (`head`) were already read, and yields those bytes again before the rest. The
+/// callback `change` may modify any byte before the reader gets it.
 #[derive(Debug)]
 pub(crate) struct Rewound<S, F, const N: usize> {
     head: [u8; N],

@@ -23,8 +23,8 @@ pub(crate) struct Outgoing<B> {
     pool: Pool,
     /// The part of the current body frame that the HTTP library has not received yet.
     rest: Bytes,
-    /// Whether the first frame of the body was sent. Later frames are charged to the memory budget even if they are
-    /// small, because a stream may buffer much data behind them.
+    /// Whether the first frame of the response body was sent. Later frames are charged to the memory budget even if
+    /// they are small, because a streaming response may have much more data buffered.
     has_begun: bool,
 }
 

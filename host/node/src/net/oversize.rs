@@ -27,8 +27,8 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Takes the rejections that were not yet reported to the client. Each oversized message adds one rejection, and is
-    /// replaced by an empty message in the request body.
+    /// Removes and returns the errors for oversized messages that were not yet reported to the client. There is one
+    /// error per oversized message. In the request body, an empty message replaces each oversized message.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -75,7 +75,8 @@ impl<B> Bounded<B> {
 
     /// Processes the next bytes of the request body. An incomplete message prefix is buffered until it is complete.
     fn take(&mut self, data: &Bytes) -> Result<(), Status> {
-        // The bytes before `passed` are already forwarded or discarded. `at` is the next byte to parse.
+        // `passed` is the offset of the first byte that is not yet forwarded or discarded. `at` is the offset of the
+        // next byte to parse.
         let (mut passed, mut at) = (0, 0);
         while at < data.len() {
             if self.left > 0 {

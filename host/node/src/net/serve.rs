@@ -49,9 +49,9 @@ const STREAMS_MAX: u32 = 1_024;
 /// The limit is high because, after a pause, the node receives all calls that timed out meanwhile at once. A limit is
 /// still needed, because the node holds the headers of each call until it accepts the call.
 const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
-/// The most frames that the HTTP/2 library answers with a reset over a connection's lifetime, before it closes the
-/// connection. Correct clients cause such frames too: when the node rejects a large message early, up to 64 of its
-/// frames are still in flight ([`STREAM_WINDOW_BYTES`]).
+/// The HTTP/2 library closes a connection after answering this many frames with a stream reset. Correct clients cause
+/// resets too. When the node rejects a large message early, up to 64 frames of that message are still in flight
+/// ([`STREAM_WINDOW_BYTES`]).
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
@@ -276,7 +276,8 @@ impl ServedConnection {
 
     /// Whether this connection has had an accepted call, or has a call that is waiting for its response.
     fn is_used(self: &Arc<Self>) -> bool {
-        // The connection's task and its service hold one reference each. Every call without a response holds another.
+        // The connection's task and the connection's service hold one `Arc` reference each. Any further reference
+        // belongs to a call that is waiting for its response.
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
     }
 

@@ -26,7 +26,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// The memory pool that unread bytes are charged to. A response selects its pool with an extension of this type.
+/// The memory pool that a response is charged to until the client has read the response. A handler selects the pool by
+/// adding a `Pool` to the HTTP response's extensions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Pool {
     #[default]
@@ -55,7 +56,8 @@ impl Unread {
         Arc::new(Self { budget, bytes, unwritten, sending, connection })
     }
 
-    /// The unread response bytes in `pool`: first for this connection, then for all connections.
+    /// Returns the response bytes in `pool` that clients have not read, as (bytes of this connection, bytes of all
+    /// connections).
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
         (load(&self.bytes), load(&self.budget.unread))

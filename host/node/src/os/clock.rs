@@ -51,6 +51,6 @@ impl NodeClock {
 /// HLC.
 #[must_use]
 pub fn wall_ms() -> u64 {
-    // A clock before 1970 reads as 1970, so every peer reports a clock offset.
+    // A system clock that is set before 1970 yields zero. Every peer then reports a clock offset for this node.
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

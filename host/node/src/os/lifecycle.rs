@@ -15,8 +15,8 @@ pub struct Opened {
     pub adapter: String,
 }
 
-/// How far a node has started: it opens its store, loads its anti-entropy digests, and then serves requests. The
-/// startup code writes this state, and the API handlers read it.
+/// The progress of a node's startup. The node opens its store, loads its anti-entropy digests, and then serves
+/// requests. The startup code records the progress, and the API handlers read it.
 #[derive(Default)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Lifecycle {
@@ -26,7 +26,8 @@ pub struct Lifecycle {
     pub copying: ArcSwapOption<String>,
     /// The number of records read so far to compute the anti-entropy digests at startup.
     pub digested: AtomicU64,
-    /// The node has handed over all its data. It exits after load balancers had time to notice.
+    /// Whether this node is leaving the cluster and has handed over all its data. The node exits once load balancers
+    /// have had time to notice.
     pub has_handed_over: AtomicBool,
     is_running: AtomicBool,
     is_draining: AtomicBool,

@@ -20,7 +20,8 @@ const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
 /// Without a memory limit: the buffer sizes for incoming requests, and for outgoing messages to one peer.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
-/// Without a memory limit, the buffer for incoming requests holds at least this many batches of the largest size.
+/// If the node has no memory limit, the buffer for incoming requests holds at least this many batch requests of the
+/// maximum size.
 const INTAKE_BATCHES: usize = 4;
 
 /// The memory that each component of a node may use, in bytes.
@@ -64,7 +65,7 @@ impl Budget {
         let usable = limit.saturating_sub(BASE_BYTES);
         let engine = self.engine.min(usable / 5 * 2 / engines);
         let queue = usize::try_from(usable / 16).unwrap_or(usize::MAX);
-        // The largest request must always fit, with its keys and framing.
+        // The memory for requests must always hold the largest allowed request, including its keys and framing.
         let requests = queue.max(self.limits.batch_bytes_max.saturating_add(self.limits.batch_bytes_max / 4));
         let limits = Limits {
             operations_bytes_max: self.limits.operations_bytes_max.min(requests),

@@ -118,7 +118,8 @@ struct EventLoop {
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// Peers that have a different ring than this node for the same epoch, each with the epoch of the last error log.
+    /// The peers whose ring differs from this node's ring in the same epoch. Each peer maps to the epoch for which the
+    /// mismatch was last logged.
     forked: BTreeMap<NodeId, Epoch>,
     /// The node's statistics at the last metrics update. The next update adds the difference to the counters.
     last_stats: Stats,
@@ -250,8 +251,8 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, except
-    /// that `demanded` includes the newly queued comparisons.
+    /// Starts anti-entropy on an operator's request. Replies with the anti-entropy statistics from just before the
+    /// start. Only the count of requested partition comparisons (`demanded`) is taken after the start.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -261,8 +262,8 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, except that
-    /// `demanded` includes the newly queued partitions.
+    /// Starts a scrub on an operator's request. Replies with the scrub statistics from just before the start. Only the
+    /// count of partitions requested for checking (`demanded`) is taken after the start.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -309,7 +310,8 @@ impl EventLoop {
                 }
             }
             Effect::Disk(job) => self.cache_hits.extend(self.parts.disk.submit(job)),
-            // Drop the proposal if another one is already queued. The state machine proposes a dropped entry again.
+            // Drop this proposal for the epoch log if an earlier proposal is still queued. The state machine repeats a
+            // dropped proposal later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
         }
@@ -357,7 +359,8 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // A node that was removed from the cluster does not exit here. The epoch log stops it, with the exact reason.
+        // A fenced node exits here only if it is still a member. If the node was removed from the cluster, the epoch
+        // log stops the node and reports the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }

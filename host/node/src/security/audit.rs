@@ -149,8 +149,8 @@ impl Audit {
         }
     }
 
-    /// Rate-limits repeated lines. Returns how many repetitions were suppressed before this line, or `None` to suppress
-    /// it too.
+    /// Rate-limits repeated lines of the audit log. Returns `None` if this line must be suppressed. Otherwise returns
+    /// the number of repetitions that were suppressed before this line.
     fn admit(&self, line: &Line, now_ms: u64) -> Option<u32> {
         if matches!(line.event, Event::Change | Event::Data) {
             return Some(0);

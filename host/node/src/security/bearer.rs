@@ -51,7 +51,8 @@ pub enum Authorization<'a> {
 }
 
 impl<'a> Authorization<'a> {
-    /// `None` for other schemes, and for malformed headers.
+    /// Parses an `Authorization` header. Returns `None` if the header is malformed, or its scheme is neither Bearer nor
+    /// Basic.
     #[must_use]
     pub fn parse(header: &'a [u8]) -> Option<Self> {
         let (scheme, rest) = std::str::from_utf8(header).ok()?.trim().split_once(' ')?;
@@ -129,7 +130,8 @@ impl Signer {
         let given = Hash::from_slice(&URL_SAFE_NO_PAD.decode(given).ok()?).ok()?;
         let (rest, expires_ms) = claims.rsplit_once('.')?;
         let (user, version) = rest.rsplit_once('.')?;
-        // The command line makes a token for root from the key alone, without the id of the cluster.
+        // The command-line tool signs tokens for the user `root` with only the cluster key, and without the cluster id.
+        // So verify these tokens with cluster id 0.
         let (cluster, credential) = match user {
             ROOT => (0, Credential::Root),
             _ => (cluster, Credential::Login { user: user.to_owned(), version: version.parse().ok()? }),

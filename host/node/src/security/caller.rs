@@ -11,7 +11,7 @@ use mks_logic::cluster::State;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The client of one call, for as long as the call or its stream lasts.
+/// The client that made a call. This value lives until the call, including any response stream, has ended.
 #[derive(Debug)]
 pub struct Caller {
     pub(super) connection: Arc<Connection>,
@@ -20,7 +20,7 @@ pub struct Caller {
     /// The existing user for whom the caller sent a password. The audit log names this user even if the password was
     /// wrong.
     pub(super) claimed: Option<String>,
-    /// Whether the user had a rate limit at the latest request.
+    /// Whether a rate limit applied to the user when this caller's latest request was checked.
     pub(super) is_limited: AtomicBool,
     /// Descriptions of the cluster changes that the caller has proposed, for the audit log.
     pub(super) proposed: Mutex<Vec<String>>,

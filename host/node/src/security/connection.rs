@@ -83,7 +83,7 @@ impl Connection {
         self.is_tls || self.address.is_loopback() || self.security.settings.policy.insecure == Some(true)
     }
 
-    /// Adds a refused handshake, or a refused call of a node, to the audit log.
+    /// Records in the audit log that this node refused a TLS handshake, or a call from another node.
     pub(crate) fn record_refusal(&self, why: &str) {
         let credential = self.certificate.as_ref().map(|certificate| format!("certificate {}", certificate.key));
         let (address, method) = (self.address, setting_of(self.port));
@@ -144,7 +144,8 @@ impl Security {
         let certificate = stream.certificate()?;
         let (security, key) = (Arc::clone(self), certificate.key);
         stream.end_when(async move {
-            // Wait before the first revocation check, so that a client with a revoked certificate receives the error.
+            // Wait before the first revocation check, which may close the connection. A client with a revoked
+            // certificate then has time to receive an error response.
             sleep(REVOCATION_PERIOD).await;
             while !security.is_revoked(key) {
                 sleep(REVOCATION_PERIOD).await;

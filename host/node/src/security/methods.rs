@@ -13,11 +13,12 @@ pub(super) enum Rule {
     Login,
     /// Any authenticated user may call the method.
     User,
-    /// The caller needs a right on the request's keyspace. The handler checks that right after parsing the request.
+    /// The caller needs a right on the request's keyspace. The handler parses the request first, and then checks the
+    /// right.
     Keyspace,
     /// The caller needs the given cluster-wide right.
     Cluster(Right),
-    /// The method has no access rule, so all calls are rejected while rights are enforced.
+    /// The method has no access rule, so every call to the method is rejected while access control is enforced.
     Unlisted,
 }
 
@@ -50,7 +51,8 @@ const fn change(path: &'static str, rule: Rule) -> Method {
     Method { path, rule, changes: true }
 }
 
-/// An HTTP route with the rule of its equivalent gRPC methods. The build fails if their rules differ.
+/// Defines an HTTP route with the same access rule as the equivalent gRPC methods. The build fails if those methods
+/// have different rules.
 const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
     let Method { rule, changes, .. } = *grpc_method(grpc_paths[0]);
     let mut index = 1;
@@ -65,7 +67,7 @@ const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
 /// Finds a method at compile time. The build fails if [`METHODS`] does not list the path.
 const fn grpc_method(path: &str) -> &'static Method {
     let mut index = 0;
-    // `==` on strings is not `const`.
+    // Compare with `eq_ignore_ascii_case`, because a `const fn` can't use `==` on strings.
     while !METHODS[index].path.eq_ignore_ascii_case(path) {
         index += 1;
         assert!(index < METHODS.len(), "a gRPC method has no access rule; add it to METHODS");

@@ -36,11 +36,11 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// Whether rights are enforced: the cluster's setting, or `On` if this node's settings or the called method demand
-    /// it.
+    /// The access control mode for this call. It is the cluster's mode, unless this node's settings or the called
+    /// method force the mode `On`.
     mode: Mode,
-    /// Whether the state's rights can be trusted. A joining node replays states from before users existed, so it trusts
-    /// no state before its own join entry.
+    /// Whether the user rights in the cluster state can be trusted. A joining node replays old cluster states, which
+    /// may predate all users. So the node trusts only states in which it has already joined.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -100,7 +100,7 @@ impl<'a> Permit<'a> {
         self.decide(Some(action.1), keyspace, || self.source(action, keyspace))
     }
 
-    /// Whether requests without a right are refused.
+    /// Whether access control is enforced, so that a request is refused if the caller lacks the required right.
     pub(crate) fn enforces(&self) -> bool {
         self.mode == Mode::On
     }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// The tokens that a request or a response takes from the buckets.
+/// The operations and bytes that a request or a response counts against a user's rate limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     pub(super) operations: usize,
@@ -25,7 +25,8 @@ pub(super) struct Exceeded {
     pub(super) wait: Duration,
 }
 
-/// The tokens that a user has taken from the rate limiter's operation and byte buckets, and that are not yet refilled.
+/// The operations and bytes that a user has taken from the rate limiter's token buckets, minus the amount refilled
+/// since.
 #[derive(Debug)]
 struct Spent {
     operations: f64,

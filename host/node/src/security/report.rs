@@ -44,7 +44,8 @@ impl Security {
         warnings
     }
 
-    /// The warnings whose text does not change over time, so that each is logged only once.
+    /// The security warnings whose text does not change over time. Only these warnings are logged, because a changed
+    /// text would be logged again as a new warning.
     pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
         let mut warnings =
             Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));

@@ -80,10 +80,11 @@ impl Tls {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// How to treat unprotected ports. Unset: warn. `true`: allow them. `false`: other machines always need TLS and a
-    /// credential.
+    /// How to treat ports that other machines can reach without TLS or a credential. If unset, the node warns. `true`
+    /// allows such access. `false` requires TLS and a credential from every other machine.
     pub insecure: Option<bool>,
-    /// A new cluster enforces rights from its start. Until this node knows the users, it serves only `root`.
+    /// Whether a new cluster enforces access control from its start. If set, this node serves only `root` until the
+    /// node has received the cluster's users.
     pub users: bool,
     /// A file of users, token ids and key ids that this node rejects, regardless of the epoch log.
     pub blocked_file: Option<PathBuf>,
@@ -97,7 +98,7 @@ pub struct Audit {
     pub to: Option<String>,
     /// Keyspaces whose reads and writes are logged: names, or prefixes followed by `*`.
     pub data: Vec<String>,
-    /// The file is rotated at this size.
+    /// The audit log file is rotated at this size.
     #[serde(deserialize_with = "crate::format::size::setting")]
     pub file_bytes_max: u64,
     /// The number of files that are kept, including the current one.

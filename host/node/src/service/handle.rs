@@ -109,7 +109,8 @@ impl Handle {
         self.call_traced(request, self.tracer.as_ref().and_then(|_| Parent::current()))
     }
 
-    /// Like [`Self::call`], with an explicit parent span.
+    /// Sends a request to the event loop and waits for the reply, like [`Self::call`]. The request is traced under the
+    /// span `trace`.
     pub(crate) async fn call_traced(&self, request: Request, trace: Option<Parent>) -> Reply {
         let (sender, receiver) = oneshot::channel();
         let shutdown_error = self.shutdown_error(&request);

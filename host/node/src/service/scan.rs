@@ -54,7 +54,7 @@ pub struct ScanChunk {
     pub count: u64,
     /// The token that continues the scan. Empty if the scan is complete.
     pub next: bytes::Bytes,
-    /// The number of partitions that are not completely read.
+    /// The number of partitions that the scan has not finished reading.
     pub partitions_left: u32,
     /// Counts this message's keys and values against the node's memory budget until the message is dropped.
     pub(crate) _reservation: Option<Reservation>,

@@ -73,7 +73,8 @@ pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit:
                 let message = "the keyspace was dropped while it was read; no further keys follow";
                 return Err(Fault::new(Reason::UnknownKeyspace, message));
             }
-            // The keyspace is new, and an owner does not know it yet.
+            // An owner has not yet received the definition of this new keyspace. Treat the owner as unavailable, so
+            // that the read is retried.
             Err(OpError::UnknownKeyspace(_)) => Fault::from(OpError::NoOwner),
             Err(error) => Fault::from(error),
         };

@@ -121,7 +121,7 @@ mod tests {
         timeout(TIMEOUT, moved).await.expect("the new address replaces the old one");
 
         book.retain(|node| node != NodeId(2));
-        // DNS results that a lookup task queued before it was aborted are ignored.
+        // The address book ignores DNS results that were queued before their lookup task was aborted.
         while timeout(Duration::from_millis(50), book.update()).await.is_ok() {}
         assert_eq!(book.get(NodeId(2)), None);
     }

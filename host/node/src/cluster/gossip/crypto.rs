@@ -296,8 +296,9 @@ impl ReplayWindow {
         Self { incarnation: claim.incarnation, nonce_prefix: claim.nonce_prefix, highest: 0, accepted }
     }
 
-    /// Rejects stale and replayed datagrams. The epoch log grants an incarnation to exactly one process. So a lower
-    /// incarnation is from a process that has ended, and a second nonce prefix is from one that was never admitted.
+    /// Rejects stale and replayed datagrams. The epoch log grants each incarnation number to exactly one process. So a
+    /// datagram with a lower incarnation comes from a process that has ended. A datagram with the current incarnation
+    /// but another nonce prefix comes from a process that the cluster never admitted.
     fn check(&self, claim: &Claim) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
@@ -464,8 +465,8 @@ mod tests {
             }
         }
         assert!(datagrams.iter().all(|datagram| decrypt(&mut decryptor, datagram) == Err(DropReason::Replayed)));
-        // A datagram that lags by the full size of the replay window is rejected. One that lags by one less is
-        // accepted.
+        // A datagram is rejected if its sequence number is a full replay window below the highest accepted number. The
+        // datagram with the next higher number is accepted.
         let late: Vec<_> = (0..window + 1).map(|_| encrypt(&encryptor, 5, b"late")).collect();
         assert!(decrypt(&mut decryptor, &late[window]).is_ok());
         assert_eq!(decrypt(&mut decryptor, &late[0]), Err(DropReason::Replayed));

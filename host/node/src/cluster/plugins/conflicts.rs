@@ -36,8 +36,9 @@ impl Conflicts {
         all
     }
 
-    /// Turns on conflict reporting for each keyspace that is due for a sample, by making its resolver its own shadow (a
-    /// resolver on trial). A keyspace that already runs a shadow reports conflicts anyway.
+    /// Turns on conflict reporting for each keyspace that is due for a conflict sample. Only keyspaces with a shadow (a
+    /// resolver on trial) report conflicts. A keyspace without a shadow therefore gets its active resolver as the
+    /// shadow.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,

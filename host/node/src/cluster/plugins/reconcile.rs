@@ -48,7 +48,8 @@ pub async fn reconcile_plugins(
     let mut states = log.watch();
     let now = Instant::now();
     let mut reconciler = Reconciler {
-        // Start with the plugins loaded at startup, so that any that the epoch log has since removed get deleted.
+        // Count the plugins loaded at startup as known. Reconciliation then deletes them if the epoch log no longer
+        // lists them.
         known: plugins.loaded(),
         plugins,
         me,
@@ -229,7 +230,8 @@ impl Reconciler {
         self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
     }
 
-    /// Proposes to quarantine a plugin. With `may_end`, the plugin's first quarantine ends automatically.
+    /// Proposes to quarantine a plugin. If `may_end` is true and this is the plugin's first quarantine, the quarantine
+    /// is temporary.
     async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
         let (node, reason) = (self.me, sanitize(reason));
@@ -240,8 +242,8 @@ impl Reconciler {
         .await
     }
 
-    /// Proposes to end the temporary quarantines that have expired. All nodes propose this, and the first entry takes
-    /// effect.
+    /// Proposes to end the temporary plugin quarantines that have expired. Every node makes this proposal, and the
+    /// first proposal to reach the epoch log takes effect.
     async fn end_pauses(&mut self, state: &State) {
         let paused: BTreeMap<ResolverHash, Epoch> = state.paused().collect();
         self.paused.retain(|hash, (since, _)| paused.get(hash) == Some(since));

@@ -19,7 +19,7 @@ const CASES_AT_UPLOAD: u32 = 1_000;
 const CASES_AT_FETCH: u32 = 200;
 /// The time limit for testing an uploaded plugin, as a client is waiting. A slow plugin gets fewer test cases.
 const CHECK_TIME: Duration = Duration::from_secs(15);
-/// The number of random test cases that run on the same plugin instances.
+/// The convergence check of a plugin runs this many random test cases on one set of plugin instances.
 const CASES_AT_ONCE: u32 = 10;
 /// The most concurrent plugin uploads on one node. Each upload holds a whole plugin in memory, and a failed upload
 /// could delete the file of a concurrent upload of the same plugin.
@@ -102,8 +102,8 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// The built-in plugins that keyspaces use, each with one keyspace that uses it. Such a plugin comes from the binary of
-/// the node that configured the keyspace. Another build may have a different plugin of the same name.
+/// Maps each built-in plugin that is in use to one keyspace that uses the plugin. A built-in plugin comes from the
+/// binary of the node that configured the keyspace. Another build may have a different plugin of the same name.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -290,8 +290,9 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Loads the data type of a new keyspace, if it is built into this binary. Members also load it in the background,
-    /// but without this call the first operations would block the writer thread while it compiles.
+    /// Loads the data type plugin of a new keyspace, if the plugin is built into this binary. Members also load the
+    /// plugin in the background. But without this call, the keyspace's first operations would block the writer thread
+    /// while the plugin compiles.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
         if keyspace.role != Role::DataType {
             return;
@@ -301,7 +302,7 @@ impl Plugins {
             let hash = keyspace.resolver_hash;
             Sandbox::builtin_component(hash).map(|_| plugins.load_built_in(hash, &keyspace))
         };
-        // On failure, the reconciliation task retries and logs the reason.
+        // If the plugin fails to load, the reconciliation task retries and logs the reason.
         drop(tokio::task::spawn_blocking(load).await);
     }
 
@@ -458,9 +459,11 @@ fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
 }
 
-/// Tests a plugin for convergence with up to `all.cases` random cases, within a time limit. Returns how many ran.
+/// Tests a plugin for convergence with random test cases, until the requested number or the time limit is reached.
+/// Returns the number of cases that ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The deadline also limits the shrinking of a counterexample: a long example is better than a wait of many minutes.
+    // The deadline also limits the time spent on minimizing a failing test case. A long counterexample is better than a
+    // wait of many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);

@@ -57,7 +57,8 @@ impl Shared {
 }
 
 impl Shadows {
-    /// `runner` calls the candidate plugins. It must not count their failures towards a quarantine.
+    /// `runner` calls the candidate plugins (plugins on trial). The runner must not count a candidate's failures
+    /// towards a quarantine.
     #[must_use]
     pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
@@ -87,8 +88,8 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// The plugins on trial for a commit or read that uses `resolvers`. A keyspace that is due for a conflict sample is
-    /// listed too, with its own resolver as the candidate.
+    /// Returns the candidate plugins (plugins on trial) to run for one commit or read. If a keyspace is due for a
+    /// conflict sample and has no candidate, its active resolver is listed as the candidate.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();

@@ -23,7 +23,8 @@ pub struct Unreadable {
 }
 
 impl Plugins {
-    /// Reads a sample of a keyspace's stored values with `data_type`, and returns how many it read. It blocks.
+    /// Tests whether the plugin `data_type` can read a sample of a keyspace's stored values. Returns the number of
+    /// values read. This call blocks.
     ///
     /// # Errors
     /// The first value that the data type can't read.

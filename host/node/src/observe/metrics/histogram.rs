@@ -16,7 +16,7 @@ struct Inner {
     /// One count for each bound, and one for all larger values.
     counts: Vec<AtomicU64>,
     sum: AtomicU64,
-    /// Observed units per exported unit, such as 1e6 for microseconds to seconds.
+    /// Observed values are divided by this factor for export. For example, 1e6 converts microseconds to seconds.
     scale: f64,
 }
 

@@ -281,7 +281,8 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all metrics plus the extra `samples`, whose source need not be registered and thus kept alive.
+    /// Encodes all registered metrics plus the extra `samples`. The source of these samples need not be registered, so
+    /// the registry does not keep that source alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");

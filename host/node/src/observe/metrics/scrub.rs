@@ -63,7 +63,8 @@ impl Counters {
     }
 }
 
-/// One sample for each of the latest corruptions found on the disk. Their number is bounded.
+/// Builds one metric sample for each corruption recently found on the disk. The list of corruptions is bounded, so the
+/// number of series is bounded too.
 pub(crate) fn disk_faults(faults: &[DiskFault]) -> Vec<Sample> {
     let sample = |fault: &DiskFault| Sample {
         name: "scrub_fault_found_seconds".into(),

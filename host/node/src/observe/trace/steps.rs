@@ -77,8 +77,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A hedged read is triggered by a timer, which has no span. So use the same parent span as the
-                // operation's other messages.
+                // A hedged read is triggered by a timer, and timers have no span. So take the parent span from another
+                // message of the same operation.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
@@ -116,7 +116,8 @@ impl Steps {
         Some(child)
     }
 
-    /// Ends the span of `work`. Returns that span's parent, under which the resulting effects are traced.
+    /// Ends the span of a request, message or disk job. Returns the span's parent, so that follow-up work is traced
+    /// under the same parent.
     fn end(&mut self, work: Work, failure: Option<String>) -> Option<Parent> {
         let Open { mut span, parent, .. } = self.open.remove(&work)?;
         failure.into_iter().for_each(|reason| span.fail(reason));

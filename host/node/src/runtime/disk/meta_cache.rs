@@ -32,7 +32,7 @@ struct Shard {
 pub struct MetaCacheUsage {
     /// The number of cached keys.
     pub keys: u64,
-    /// The approximate memory use.
+    /// The approximate memory that the metadata cache uses.
     pub bytes: u64,
 }
 

@@ -67,7 +67,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
             }
         }
         writes.extend(scheduler.due(Instant::now()));
-        // Commit writes before hints: clients wait for every write, but for hints only in a sloppy quorum.
+        // Commit writes before hints. Clients wait for every write, but they wait for a hint only in a sloppy quorum.
         let clients_write = writes.iter().any(|job| job.fresh);
         if !(commit(parts, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
             return;
@@ -83,11 +83,11 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     }
 }
 
-/// Runs maintenance jobs in arrival order for one time slice. Hundreds may be queued, and writes must not wait for all
-/// of them. Returns false if the writer must stop.
+/// Runs maintenance jobs in arrival order for one time slice. Hundreds of jobs may be queued, and writes must not wait
+/// for all of them. Returns false if the writer thread must stop.
 ///
-/// `oldest` is the arrival number of the oldest uncommitted write. Later jobs wait for that write, so a flush covers
-/// every write that arrived before it.
+/// `oldest` is the arrival number of the oldest uncommitted write. Jobs that arrived after that write stay queued. A
+/// flush job therefore covers every write that arrived before the job.
 fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
     while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -112,8 +112,8 @@ fn value_bytes(job: &Job) -> usize {
     }
 }
 
-/// The size of the stored versions that a write rewrites, if the metadata cache has them. With siblings or merged
-/// values, this can far exceed the size of the new value.
+/// The size of the stored versions that a write must store again, or zero if the key is not in the metadata cache. With
+/// siblings or merged values, this size can far exceed the size of the new value.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {

@@ -4,8 +4,8 @@ use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// The most that the hybrid clock may lead the wall clock and still be sent in a frame's `clock` field, which older
-/// releases read as the wall clock. This is half of the default limit on clock offsets.
+/// A frame's `clock` field carries the hybrid clock only while that clock is at most this far ahead of the wall clock.
+/// Older releases read the field as the wall clock. The value is half of the default limit on clock offsets.
 const NEAR_MS: u64 = 250;
 
 /// Builds a frame with the sender's current clocks.

@@ -38,7 +38,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Put { key, value } => WireOperation::Put(ForwardedPut { key: wire_key(key), value: value.clone() }),
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
-        // A batch is split into its items before they are forwarded. The receiver rejects a request without operation.
+        // A batch is never forwarded whole: its items are forwarded separately. So encode a batch as an empty request,
+        // which the receiver rejects.
         Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, query } => WireOperation::View(typed(key, query)),
@@ -228,7 +229,8 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // Encode "an earlier attempt may have written" as a flagged timeout, which older releases can decode too.
+        // Older releases do not know the error "an earlier attempt may have written". So encode that error as a timeout
+        // with the flag `earlier`, which they can decode.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
@@ -327,7 +329,8 @@ const LIMITED_PARTS: [&str; 8] = [
     "the question",
 ];
 
-/// Maps a request part's name, received from a peer, to the equal `'static` constant, to avoid leaking the string.
+/// A peer's "too large" error names a request part, such as "the value". Returns the matching `'static` constant, so
+/// that the received string need not be leaked.
 fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }

@@ -198,8 +198,8 @@ async fn serve(
     load: &Arc<Load>,
 ) -> Result<(), tonic::Status> {
     let mut queue = Arc::clone(queue).lock_owned().await;
-    // Discard the messages that were queued for the previous connection. The logic resends its outstanding requests
-    // when the link is up.
+    // Discard the messages that were queued for the previous connection. The node's state machine resends its
+    // outstanding requests once the peer is connected again.
     while let Ok((message, _)) = queue.try_recv() {
         load.subtract(&message);
     }

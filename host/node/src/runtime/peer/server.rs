@@ -102,7 +102,8 @@ impl Peer for PeerService {
         // The response stream carries no data. Its end notifies the sending peer that this node has stopped reading.
         let ended = stream::once(async move {
             let taken = async {
-                // Until the event loop runs, frames stay with the sender. Otherwise they would pile up on this node.
+                // Do not read the peer's frames until the event loop runs. Otherwise the frames would pile up on this
+                // node.
                 let runs = runs.wait_for(|runs| *runs).await.is_ok();
                 if runs { receive_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
             };

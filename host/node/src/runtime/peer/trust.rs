@@ -18,13 +18,14 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 const FROM: &str = "mks-node";
-/// The header with the intended receiver, whose address another node may have taken over. The first release neither
-/// sends nor checks this header.
+/// The header with the id of the node that a call is meant for. The address is not enough, because another node may
+/// have taken it over. The first release of mks neither sends nor checks this header.
 const TO: &str = "mks-to";
-/// The header in which the first release sends a constant MAC to prove that the caller has the cluster key.
+/// The header in which nodes that run the first release of mks send a constant MAC. The MAC proves that the caller has
+/// the cluster key.
 const PROOF: &str = "mks-proof";
-/// In a rejection, this header holds the connection's challenge. In a call, it holds the challenge that the caller
-/// responds to, and is empty at first.
+/// The header for a connection's authentication challenge. The called node sends the challenge when it rejects a call.
+/// The caller repeats the challenge in later calls, and leaves the header empty until then.
 const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
 
@@ -38,8 +39,8 @@ pub struct Trust {
     pub(super) security: Arc<Security>,
 }
 
-/// Computes the MAC that answers an authentication challenge. An empty challenge gives the first release's constant
-/// MAC.
+/// Computes the MAC that answers an authentication challenge. For an empty challenge, the result is the constant MAC
+/// that the first release of mks uses.
 fn mac(key: &[u8; 32], from: NodeId, challenge: &str) -> Hash {
     blake3::Hasher::new_keyed(key).update(&from.0.to_be_bytes()).update(challenge.as_bytes()).finalize()
 }

@@ -28,7 +28,8 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, PeerChannel>>,
-    /// This node's peer listener, held only until the server starts, to detect addresses that lead back to this node.
+    /// The listener of this node's peer port, used to detect addresses that lead back to this node. The listener is
+    /// available only until the peer server starts.
     own_port: Weak<TcpListener>,
 }
 

@@ -77,7 +77,8 @@ fn peers(handle: &Handle) -> Vec<Sample> {
     samples
 }
 
-/// The number of warnings per code. Every code always has a series, so a count of zero is never a missing series.
+/// Builds one gauge per warning code, with the number of current warnings of that code. A code without warnings reports
+/// zero, so its series is never missing.
 fn by_code(handle: &Handle) -> impl Iterator<Item = Sample> {
     let warnings = warnings(handle);
     Code::ALL.iter().map(move |code| {

@@ -8,9 +8,9 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The usual lag of tombstone GC, in periodic epochs. A member reports an epoch's writes and hints as finished two
-/// epochs later, or up to four after a restart. Epochs from configuration changes do not count, because many can begin
-/// within seconds.
+/// Tombstone GC may lag by this many periodic epochs without a warning. A member reports that an epoch's writes and
+/// hints are finished two epochs later, or up to four epochs later after a restart. Epochs that configuration changes
+/// start are not counted, because many of them can begin within seconds.
 const LAG_USUAL: u64 = 8;
 
 /// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
@@ -40,7 +40,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // A lag of two epochs is normal: a member can't report an epoch's writes and hints as finished any sooner.
+    // It is normal for tombstone GC to lag by two epochs. A member needs that long to report that an epoch's writes and
+    // hints are finished.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),

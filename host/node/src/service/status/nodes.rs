@@ -12,7 +12,8 @@ pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
-    // A member that was declared dead must not be started again.
+    // Skip members that were declared dead. The warning would advise a restart, and a dead member must not be
+    // restarted.
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
         if !peer.alive {

@@ -19,7 +19,8 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     // A Raft leader stays leader after it has lost its majority, so count the reachable voters too.
     let is_alone =
         is_ready && log.voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= log.voters.len();
-    // A node that has not read its log yet knows no voters.
+    // Do not warn about a missing Raft leader before this node has read its epoch log, because the voters are unknown
+    // until then.
     let no_leader = state.cluster != 0 && log.leader.is_none_or(|leader| leader == handle.node && is_alone);
     let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
                 voters is up. Requests for data need no leader";

@@ -46,7 +46,7 @@ fn requests() -> Vec<Request> {
         ..Request::new(Operation::Delete { key: some_key() })
     };
     let mut requests: Vec<_> = operations.map(Request::new).into();
-    // An option set to zero must stay distinct from an unset option.
+    // Encoding and decoding must not turn a request option that is zero into an unset option.
     requests.extend([chosen(Durability::Os, 0), chosen(Durability::Sync, u8::MAX)]);
     requests
 }
