@@ -86,8 +86,9 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// The cargo target directory for plugins, shared by all profiles of the workspace's build. Clones of the repository
-/// share the directory only if that avoids rebuilding the standard library.
+/// Returns the cargo target directory for plugins, which all build profiles share. Clones of the repository share the
+/// directory only if the toolchain compiles the standard library from source. Sharing then avoids compiling the library
+/// again.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
     let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");

@@ -13,10 +13,11 @@ use mks_sandbox::{Sandbox, SandboxOptions};
 use std::hint::black_box;
 
 const LWW: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lww.wasm"));
-/// An empty custom section. Appending it changes the content hash, so the sandbox treats the plugin as uploaded.
+/// An empty WebAssembly custom section. Appending it to a built-in plugin changes the content hash, so the sandbox
+/// treats the plugin as uploaded.
 const MARK: &[u8] = b"\x00\x05\x04mine";
 
-/// `count` conflicts of two versions each.
+/// Builds `count` conflicts of two versions each.
 fn conflicts(count: u64) -> Columns {
     let mut columns = Columns::default();
     for i in 0..count {

@@ -43,7 +43,8 @@ pub(crate) struct Cache {
     record: PathBuf,
     lock_path: PathBuf,
     tag: String,
-    /// The expected contents of `native`. This mutex also serializes changes to the directory.
+    /// The expected files and hashes in the directory of native code. This mutex also serializes changes to that
+    /// directory.
     known: Mutex<Tree>,
 }
 
@@ -181,8 +182,8 @@ impl Cache {
         }
         let tree = Tree::of(&self.native)?;
         let record = tree.to_text();
-        // Write only if the fingerprint changed, and tolerate errors: a full disk must not prevent the node from
-        // starting.
+        // Write the fingerprint file only if its content changed. Only log a failed write: a full disk must not prevent
+        // the node from starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_atomic(&self.record, record.as_bytes())
         {
@@ -228,7 +229,8 @@ pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl Tree {
-    /// Reads and hashes all files of a flat directory. The empty path stands for a directory without files.
+    /// Reads and hashes all files of a directory that has no subdirectories. An empty path is treated as an empty
+    /// directory.
     pub(crate) fn of(directory: &Path) -> io::Result<Self> {
         if directory.as_os_str().is_empty() || fs::read_dir(directory)?.next().is_none() {
             return Ok(Self { root: blake3::hash(b"").to_hex().to_string(), files: BTreeMap::new() });

@@ -68,7 +68,7 @@ pub struct CallStat {
 pub struct PluginStats {
     /// The latency of each kind of call, including instantiation where a node would use a fresh instance.
     pub calls: Vec<CallStat>,
-    /// Memory of one instance after a call, bytes.
+    /// The memory size of one plugin instance after a call, in bytes.
     pub memory_bytes: usize,
 }
 
@@ -153,7 +153,7 @@ pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Dur
     Ok(PluginStats { calls, memory_bytes: instance.memory_bytes() })
 }
 
-/// The median time of a call, nanoseconds.
+/// Runs `call` repeatedly, and returns its median duration in nanoseconds.
 fn median<T>(for_about: Duration, mut call: impl FnMut() -> Result<T, String>) -> Result<u64, String> {
     const SAMPLES_MIN: usize = 11;
     let begin = Instant::now();
@@ -190,7 +190,8 @@ fn contents(conflict: &[Version]) -> Values {
     Values { key: Bytes::from_static(b"key"), values }
 }
 
-/// Runs `call` in a new plugin instance or in a reused one, as `life` selects. An instance whose call fails is dropped.
+/// Runs `call` in a plugin instance. `life` selects whether the instance is new or reused. An instance whose call fails
+/// is dropped.
 fn with_instance<I, T, E>(
     life: Life,
     kept: &RefCell<Option<I>>,

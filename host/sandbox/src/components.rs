@@ -59,7 +59,8 @@ impl Components {
         Ok(None)
     }
 
-    /// Whether this node stores the component as a built-in plugin, to serve it to peers. The file is not verified.
+    /// Whether this node stores the component among the built-in plugins that it serves to peers. Checks only that the
+    /// file exists, not its hash.
     #[must_use]
     pub fn is_builtin(&self, hash: ResolverHash) -> bool {
         path(&self.builtin, hash).exists()

@@ -7,7 +7,7 @@ use mks_logic::port::ResolverHash;
 pub struct SandboxCounters {
     /// One entry per resolver, with the built-in resolvers first.
     pub resolvers: Vec<ResolverCounters>,
-    /// How often each storage adapter was opened successfully, by adapter name.
+    /// The number of times that each storage adapter was opened successfully, by adapter name.
     pub adapter_calls: Vec<(String, u64)>,
     /// Components that were compiled.
     pub compiled: u64,

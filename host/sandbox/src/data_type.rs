@@ -34,8 +34,8 @@ const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// A call's deadline grows by one millisecond per this many input bytes. An or-set of short strings needs a fraction of
 /// that time.
 const BYTES_PER_MS: usize = 1 << 10;
-/// The circuit breaker allows CPU time per resolved conflict. For a CRDT, this many bytes of state count as one
-/// conflict.
+/// The circuit breaker budgets a call's CPU time by the number of conflicts that the call resolves. A CRDT call has no
+/// conflicts, so this many bytes of state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The bytes of memory that a call may use per input byte. An or-set of short strings needs less than 100.
 const MEMORY_PER_BYTE: usize = 1 << 10;
@@ -75,7 +75,7 @@ pub enum DataTypeError {
          or use several keys"
     )]
     Full {
-        /// The item that exceeds its limit: the state, or the memory used by the operation.
+        /// Names what exceeds its limit: the CRDT state, or the memory that the operation uses.
         what: &'static str,
         bytes: usize,
         max: usize,
@@ -134,12 +134,12 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// The deadline for a call with `given` bytes of input.
+    /// Returns the deadline for a plugin call. `given` is the size of the input, in bytes.
     fn deadline(&self, given: usize) -> Deadline {
         Deadline::new(self.deadline_ms + (given / BYTES_PER_MS) as u64)
     }
 
-    /// The memory limit for a call with `given` bytes of input.
+    /// Returns the memory limit for a plugin call. `given` is the size of the input, in bytes.
     fn memory_bytes(&self, given: usize) -> usize {
         given.saturating_mul(MEMORY_PER_BYTE).saturating_add(self.growth_bytes_max).min(self.memory_bytes_max)
     }
@@ -462,8 +462,8 @@ impl DataType {
         answer
     }
 
-    /// Converts the error of an operation or query on a stored state. If the plugin can't read the stored state, a
-    /// rejection becomes a failure, because the client's input was not the cause.
+    /// Classifies the error of an operation or query on a stored CRDT state. If the plugin can't read that state, the
+    /// client's input is not at fault. A rejection by the plugin then counts as a plugin failure.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {
@@ -497,7 +497,8 @@ impl DataType {
         fits("the input of a call", given, self.bounds.memory_bytes_max / COPIES_MIN)?;
         let deadline = self.bounds.deadline(given);
         deadline.start(&mut instance.store);
-        // One call may return a state, a delta and a reply together.
+        // Allow three times the size limit for the output: one plugin call may return a CRDT state, a delta and a
+        // reply.
         instance.store.set_hostcall_fuel(self.bounds.state_bytes_max.saturating_add(given).saturating_mul(3));
         let answer = call(instance).map_err(|error| self.engine.call_error(deadline, &instance.store, &error))?;
         answer.map_err(|reason| DataTypeError::Refused(shorten(reason)))

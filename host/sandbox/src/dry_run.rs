@@ -9,8 +9,8 @@ use mks_logic::port::{
 };
 use std::sync::Arc;
 
-/// Calls resolvers and data types with the normal limits, but their failures do not trip the circuit breaker. So a
-/// plugin that fails on trial in one keyspace keeps running in the keyspaces that really use it.
+/// Calls resolvers and data types that are on trial. The normal resource limits apply, but failures do not trip the
+/// circuit breaker. So a failed trial in one keyspace does not suspend the plugin in other keyspaces.
 #[derive(Clone, Debug)]
 pub struct DryRun(Arc<Sandbox>);
 

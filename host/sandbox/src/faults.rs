@@ -21,20 +21,23 @@ const CONNECTIONS_MIN: usize = 2;
 /// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// Slow calls count as one failure if their total CPU time within [`SECOND`] exceeds this limit.
+/// The limit on the total CPU time of a plugin's slow calls within one second. Exceeding the limit counts as one
+/// failure.
 const SLOW_MAX: Duration = Duration::from_millis(250);
 /// The sliding window in which the CPU time of slow calls is added up.
 const SECOND: Duration = Duration::from_secs(1);
 /// A plugin call below this CPU time never counts as slow. Many fast calls indicate a high write rate, not a slow
 /// plugin.
 const SLOW: Duration = Duration::from_millis(1);
-/// A resolver call handles a whole batch, so its threshold for being slow grows by [`SLOW`] per this many conflicts.
+/// The threshold for a slow resolver call scales with the size of the batch. The call is allowed the CPU time [`SLOW`]
+/// for each group of this many conflicts.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    /// Whether `Recent::reason` is set. Readers can check this flag without taking the lock.
+    /// Whether the plugin is suspended. Mirrors whether `Recent::reason` is set, so that readers need not take the
+    /// lock.
     suspended: AtomicBool,
     recent: Mutex<Recent>,
 }
@@ -50,7 +53,8 @@ pub(crate) struct Blame<'a> {
 
 #[derive(Debug, Default)]
 struct Recent {
-    /// The time and the keys of each recent failure. No two entries have a key in common.
+    /// The time of each recent plugin failure, and the hashes of the keys in the failed call. No key appears in two
+    /// entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
     /// The connections with failed calls, and the time of each connection's latest failure.
     connections: BTreeMap<u64, Instant>,
@@ -160,7 +164,8 @@ mod tests {
         assert!(!faults.is_suspended());
     }
 
-    /// Whether a plugin is suspended after these failures, each given as (keys, connection).
+    /// Whether the circuit breaker suspends a plugin after `failures`. Each failure is a pair of key hashes and a
+    /// client connection.
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {

@@ -8,7 +8,8 @@ const LIBRARY: &[u8] = b"/rquickjs-core-0.";
 /// The first minor version of `rquickjs-core` that keeps 64-bit integers exact.
 const EXACT: u32 = 14;
 
-/// Whether a component must be built again, with a JavaScript engine that keeps 64-bit numbers exact.
+/// Whether a component embeds a JavaScript engine that rounds 64-bit integers. Such a component must be rebuilt with a
+/// newer engine.
 #[must_use]
 pub fn rounds_numbers(component: &[u8]) -> bool {
     let Some(at) = component.windows(LIBRARY.len()).position(|bytes| bytes == LIBRARY) else { return false };

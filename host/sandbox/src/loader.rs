@@ -150,7 +150,7 @@ impl Loader {
     /// use.
     pub(crate) fn linker<T: 'static>(&self) -> Linker<T> {
         let mut linker = Linker::new(self.engine.inner());
-        // Linking fails only for duplicate names, and the linker is empty.
+        // Ignore the result: adding an import fails only for a duplicate name, and the linker is still empty.
         drop(author::link(&mut linker));
         linker
     }
@@ -164,7 +164,8 @@ impl Loader {
 
     fn cached(&self, hash: &blake3::Hash) -> Option<Component> {
         let file = self.cache.find(hash)?;
-        // SAFETY: the file is in the node's own directory, was written by this sandbox, and hashes to what was written.
+        // SAFETY: this sandbox wrote the file, in the node's own directory. The file still matches the hash that was
+        // recorded then.
         #[allow(unsafe_code)]
         let component = unsafe { Component::deserialize_file(self.engine.inner(), &file) };
         match component {

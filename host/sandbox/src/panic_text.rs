@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 2_000;
 
 /// Returns the message that a plugin wrote before it trapped with `error`.
 pub(crate) fn panic_text(store: impl AsContext, error: &wasmtime::Error) -> Option<String> {
-    // A call that timed out has written no message.
+    // Skip timeouts: a plugin that was interrupted has not written a panic message.
     let dump =
         error.downcast_ref::<WasmCoreDump>().filter(|_| !matches!(error.downcast_ref(), Some(Trap::Interrupt)))?;
     dump.memories().iter().find_map(|memory| find(memory.data(&store)))
@@ -27,7 +27,8 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // The markers also occur as constants of the SDK, with no message between them.
+            // Skip empty matches: the plugin's memory also holds the SDK's start and end markers as constants, with no
+            // message between them.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }

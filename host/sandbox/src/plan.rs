@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub enum AdapterSource {
     /// A built-in plugin: `fjall`, `rocksdb`, `compress`, `encrypt`, or the storage engine `bitcask`.
     Builtin(&'static str),
-    /// A component file.
+    /// A plugin that is loaded from the WebAssembly file at this path.
     Path(PathBuf),
 }
 

@@ -302,7 +302,7 @@ impl Resolver {
             Some(instance) => instance,
             None => self.instantiate()?,
         };
-        // An instance that fails here is dropped with its store: its memory may be in any state.
+        // If the call fails, the plugin instance is dropped and not reused, because its memory may be in any state.
         let answers = self.by_metadata_in(&mut instance, conflicts)?;
         self.put_back(instance);
         Ok(answers)

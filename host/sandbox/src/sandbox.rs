@@ -62,7 +62,7 @@ pub struct Sandbox {
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
     engines: EngineRuntime,
-    /// How often each adapter was opened. The map's size is bounded by the number of adapters that the node opens.
+    /// The number of times that each adapter was opened. The map has one entry per adapter that the node has opened.
     adapter_calls: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -154,7 +154,7 @@ impl Sandbox {
         })
     }
 
-    /// Whether the plugin directory matched its recorded fingerprint at the start, and what was repaired if not.
+    /// Returns whether the native code cache matched its recorded fingerprint at startup, and which files were deleted.
     #[must_use]
     pub fn cache_state(&self) -> &CacheState {
         &self.cache_state
@@ -287,7 +287,7 @@ impl Sandbox {
         if let Some(known) = installed.get(&data_type.hash()) {
             return Ok(Arc::clone(known));
         }
-        // Built-in data types are few, and do not count towards the limit.
+        // Built-in data types do not count towards the limit on installed data types, because there are only a few.
         if !builtin && installed.values().filter(|known| !known.builtin).count() >= self.data_types_max {
             return Err(SandboxError::TooManyDataTypes(self.data_types_max));
         }

@@ -30,9 +30,11 @@ const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// The size limit for the keys and values of one batch. The plugin briefly holds two copies of them in memory.
 const BATCH_BYTES_MAX: usize = 48 << 20;
-/// The bytes that a storage engine handles in one scan call and in one maintenance call. Both limits are small, because
-/// a call blocks all other calls.
+/// The bytes that a storage engine plugin reads in one scan call. The limit is small, because a call blocks all other
+/// calls to the engine.
 const PAGE_BYTES: u32 = 256 << 10;
+/// The bytes that a storage engine plugin processes in one maintenance call. The limit is small, because a call blocks
+/// all other calls to the engine.
 const SLICE_BYTES: u32 = 1 << 20;
 
 /// The wasmtime engine and the loader for storage engine plugins, created on first use.
@@ -175,7 +177,7 @@ impl StartEngine for StorageEngine {
     }
 }
 
-/// An open storage engine. After a fatal failure, the error replaces the instance.
+/// An open storage engine plugin. After a fatal failure, the plugin instance is dropped, and only the error is kept.
 pub(crate) struct Running {
     name: String,
     deadline: Deadline,

@@ -42,10 +42,10 @@ const PROFILE: [(&str, &str); 6] = [
 ];
 /// Enables SIMD, which is deterministic across machines and makes a cipher take a quarter less time.
 const SIMD: &str = "-Ctarget-feature=+simd128";
-/// rustc's own linker is not part of Debian's packages.
+/// The WebAssembly linker for Debian's Rust toolchain, whose packages omit rustc's own linker.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
-/// A rustc wrapper that keeps the project's path out of the compiled modules. Passing the flag through cargo would make
-/// the flags differ per project, and cargo would rebuild the standard library.
+/// A rustc wrapper that keeps the project's path out of the compiled modules, with `--remap-path-prefix`. If cargo
+/// passed that flag, the flags would differ per project, and cargo would rebuild the standard library.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
@@ -60,7 +60,7 @@ pub struct Toolchain {
 /// A prepared cargo command. It locks the target directory until dropped, so read the built modules before dropping it.
 #[derive(Debug)]
 pub struct Build {
-    /// `cargo build` for WebAssembly. The caller adds what to build.
+    /// A `cargo build` command for WebAssembly. The caller adds the arguments that select the packages.
     pub cargo: Command,
     _lock: File,
 }
@@ -111,7 +111,8 @@ fn debian_lacks() -> Vec<&'static str> {
 }
 
 impl Toolchain {
-    /// Whether plugin builds must compile the standard library too. Only then may projects share a target directory.
+    /// Whether plugin builds must compile the standard library from source. Plugin projects may share a cargo target
+    /// directory only in that case.
     #[must_use]
     pub fn builds_std(&self) -> bool {
         self.build_std
@@ -149,9 +150,11 @@ impl Toolchain {
         }
         cargo.env("RUSTC", &self.rustc).env("CARGO_ENCODED_RUSTFLAGS", rustflags()).envs(PROFILE);
         if self.build_std {
-            // Debian ships the standard library for this target as source only. Building it is not stable yet.
+            // Debian ships the standard library for WebAssembly as source only. Compiling the library needs an unstable
+            // cargo feature.
             cargo.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
-            // Builds that share a target directory have crates with equal names, so modification times are unreliable.
+            // Detect changed sources by checksum. Modification times are unreliable, because projects that share a
+            // target directory may have crates with equal names.
             cargo.args(["-Z", "checksum-freshness"]);
             cargo.env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", DEBIAN_LINKER);
         }

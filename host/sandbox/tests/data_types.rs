@@ -197,7 +197,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // The size limit for CRDT states applies only to the result of an operation, so an existing state may exceed it.
+    // The size limit for CRDT states applies only to the result of an operation. A stored state may exceed the limit.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -205,7 +205,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // The causal context: one actor, whose counters have no gaps.
+    // Encode the set's causal context, which is one gapless range of counters from one node.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -216,7 +216,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // Install the or-set like an uploaded plugin, which the sandbox may suspend. A large value must not cause that.
+    // Install the or-set as an uploaded plugin, because built-in plugins are never suspended. A large value must not
+    // get the plugin suspended.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))
@@ -240,7 +241,8 @@ fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     assert_eq!(count(&siblings), reply(items - 2));
     assert_eq!(count(&[(); 5].map(|()| full.clone())), reply(items));
 
-    // Three replicas of the set hold disjoint elements, as after a network partition. Their merge must be usable too.
+    // Three replicas of the set hold disjoint elements, as after a network partition. Clients must still be able to
+    // read the merged set and remove elements.
     let apart = [full.clone(), or_set(2, items..2 * items), or_set(3, 2 * items..3 * items)];
     assert_eq!(count(&apart), reply(3 * items));
     assert!(matches!(apply(&apart, "add one more"), Err(TypeError::Refused(_))));

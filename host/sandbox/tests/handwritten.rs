@@ -81,7 +81,8 @@ const REALLOC: &str = r#"
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
 
-/// WebAssembly data segments that put a plugin's self-description at address 16: name, version and no options.
+/// Returns WebAssembly data segments that put the result of a plugin's `describe` at address 16. The result has a name,
+/// a version and no options.
 fn about(name: &str) -> String {
     let mut record = Vec::new();
     for word in [128, name.len(), 120, 1, 0, 0] {

@@ -7,7 +7,8 @@ use mks_sandbox::{Sandbox, SandboxError, SandboxOptions};
 use std::sync::Arc;
 
 const MEMORY: &str = "(memory (export \"memory\") 1)";
-/// WebAssembly code that loops for a few hundred milliseconds. Each call gets a new instance, so it counts from zero.
+/// WebAssembly code that loops for a few hundred milliseconds. The loop counter starts at zero in every call, because
+/// each call gets a new instance.
 const SLOW: &str = "(loop $on
     (global.set $calls (i32.add (global.get $calls) (i32.const 1)))
     (br_if $on (i32.lt_u (global.get $calls) (i32.const 300000000))))";
@@ -223,7 +224,7 @@ fn a_small_component_that_expands_too_much_is_rejected() {
 
 #[test]
 fn a_component_beyond_the_size_limit_is_refused_unread() {
-    // This size limit is above the size of every built-in plugin.
+    // The size limit for components in this test. The built-in plugins are all smaller, so they still load.
     const LIMIT: usize = 1 << 20;
     let home = tempfile::tempdir().expect("a directory");
     let options =

@@ -24,7 +24,8 @@ const REALLOC: &str = r#"
             (i32.sub (i32.const 0) (local.get $align))))
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
-/// WebAssembly data segments with a plugin's name at address 128, its version at 120, and its self-description at 16.
+/// WebAssembly data segments that put the result of a plugin's `describe` at address 16. The result points to the name
+/// at address 128 and the version at address 120.
 const ABOUT: &str = r#"
     (data (i32.const 16) "\80\00\00\00\07\00\00\00\78\00\00\00\01\00\00\00")
     (data (i32.const 120) "1")
@@ -159,7 +160,8 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The result of `start` is at address 600: `ok`, no settings, the format name at 640, and no random bytes.
+    // Address 600 holds the result of the adapter's `start` function. The result is `ok`, has no settings, and requests
+    // no random bytes. The name of the storage format is at address 640.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

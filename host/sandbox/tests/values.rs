@@ -62,7 +62,8 @@ fn by_value_verdicts_are_returned_unchanged() {
 #[test]
 fn values_and_the_key_can_be_read_whole_and_in_pieces() {
     let (_home, sandbox) = sandbox();
-    // The host function writes the address and the length of the bytes that it returns to address 80.
+    // Each host function below returns bytes to the plugin. Address 80 receives the pointer to those bytes and their
+    // length.
     let merged = verdict(3, "(i32.load (i32.const 80))", 3);
     for (read, expected) in [
         ("(call $value (i32.const 1) (i32.const 80))", "two"),
@@ -110,7 +111,8 @@ fn a_failed_by_value_call_returns_the_reason() {
         let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };
         assert!(reason.contains(said), "`{reason}` does not say `{said}`");
     }
-    // The host limits what a resolver reads. Otherwise a plugin could make the host copy data until the deadline.
+    // The host limits how many bytes a resolver reads. Otherwise a plugin could keep the host copying data until the
+    // call times out.
     let reads = "(loop (call $read (i32.const 0) (i32.const 0) (i32.const 2000) (i32.const 80))
         (global.set $next (i32.const 65536)) (br 0)) (unreachable)";
     let hash = sandbox.install_resolver("reader.wasm", &value_resolver(reads)).expect("a resolver");

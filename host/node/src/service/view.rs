@@ -12,7 +12,7 @@ pub struct PeerView {
     pub node: NodeId,
     /// Whether gossip considers the peer alive.
     pub alive: bool,
-    /// Whether the peer stream is up.
+    /// Whether this node has an open connection to the peer.
     pub linked: bool,
     /// The highest feature level that the peer supports. `None` until the peer has reported it.
     pub level: Option<u32>,
@@ -29,14 +29,14 @@ pub struct PeerView {
 pub struct NodeView {
     /// This node's incarnation. Zero until the epoch log has granted one.
     pub incarnation: Incarnation,
-    /// Whether this node has received another member's clock, or is the only member.
+    /// Whether this node has received the clock time of another member, or is the only member.
     pub hears_clocks: bool,
     /// How far this node's clock is ahead of most other nodes' clocks (negative: behind). Set only if the offset
     /// exceeds the limit, in which case this node coordinates no writes.
     pub clock_off_ms: Option<i64>,
     /// How far timestamps are ahead of this node's wall clock. This happens after clocks were set back.
     pub ahead_ms: u64,
-    /// All other members.
+    /// This node's view of each other member of the cluster.
     pub peers: Vec<PeerView>,
     /// The number of operations that this node is coordinating.
     pub operations: u64,
@@ -56,9 +56,9 @@ pub struct NodeView {
 /// When this node first saw a ring change, and its progress at that time. Used to estimate when the change completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeView {
-    /// The [`mks_logic::cluster::Change::id`] of the change.
+    /// The id of the ring change ([`mks_logic::cluster::Change::id`]).
     pub id: u64,
-    /// When this node first saw the change.
+    /// When this node first saw the ring change.
     pub since: Instant,
     /// The number of partitions that still had to move when this node first saw the ring change.
     pub left_then: u32,

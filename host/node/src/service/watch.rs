@@ -33,7 +33,7 @@ pub struct Notice {
     /// The partition of the changes.
     pub partition: PartitionId,
     pub changes: Vec<Listed>,
-    /// Turns the causal contexts of the changes into tokens.
+    /// Signs the causal context of each changed key, which turns the context into a token for the client.
     pub signer: TokenSigner,
     /// The token that resumes the watch after this message. If empty, the previous token remains valid.
     pub token: Bytes,
@@ -88,7 +88,8 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
-        // Keep this future across loop iterations, so that the watch keeps its position in the queue for memory.
+        // Keep the pending memory reservation across loop iterations, so that the watch keeps its position in the queue
+        // for memory.
         let mut next_page = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
@@ -138,7 +139,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends the watch's request number `at` to an owner. Only a request that reads changes needs a memory reservation.
+    /// Sends one of the watch's polls to an owner. `at` is the index of the poll. Only a poll that reads changed keys
+    /// needs a memory reservation.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
@@ -158,7 +160,7 @@ impl Watch {
         }));
     }
 
-    /// Completes a watch message with its encoded resume token, and with the signer for its causal contexts.
+    /// Adds the encoded resume token to a watch message. Also adds the signer for the causal contexts in the message.
     fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
         let cluster = self.handle.state.load().cluster;

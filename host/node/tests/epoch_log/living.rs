@@ -71,7 +71,7 @@ async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // The test proposes the `Left` entry, which a real leaving node proposes after it has delivered its hints.
+    // A real node that leaves proposes the `Left` entry after delivering its hints. Here the test proposes the entry.
     propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
     assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");

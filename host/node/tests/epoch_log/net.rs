@@ -20,15 +20,15 @@ const WAIT_MAX: Duration = Duration::from_secs(90);
 pub(crate) struct Net {
     listening: Mutex<BTreeMap<String, Arc<RaftLog>>>,
     cut: Mutex<BTreeSet<String>>,
-    /// The number of Raft append requests (entries and heartbeats). `append_bytes` counts their bytes, without
-    /// responses.
+    /// The number of Raft append requests (entries and heartbeats).
     pub(crate) appends: AtomicU64,
+    /// The total size of the Raft append requests, in bytes. Responses are not counted.
     pub(crate) append_bytes: AtomicU64,
     /// The delay in milliseconds of appends that carry entries. It simulates large entries on a busy network.
     pub(crate) entry_delay_ms: AtomicU64,
 }
 
-/// An append of more bytes than this carries entries; a heartbeat is smaller.
+/// A Raft append request above this size, in bytes, carries log entries. A heartbeat is smaller.
 const ENTRY_BYTES: usize = 100;
 
 struct Link {
@@ -76,7 +76,7 @@ pub(crate) fn memory() -> Arc<dyn Store> {
     mks_store::open(&options).unwrap()
 }
 
-/// A cluster on one network; data directories outlive their nodes.
+/// A test cluster on an in-memory network. A node's data directory is kept when the node stops.
 pub(crate) struct Cluster {
     pub(crate) net: Arc<Net>,
     pub(crate) expect: u32,
@@ -99,7 +99,8 @@ impl Cluster {
         Arc::clone(self.stores.entry(node).or_insert_with(memory))
     }
 
-    /// The options of a node. Node 1 is the bootstrap node, and every node has all addresses in `join`.
+    /// Returns the options for starting `node`. Node 1 is the bootstrap node. The seed list `join` has the addresses of
+    /// all nodes.
     pub(crate) fn options(&mut self, node: u64) -> Options {
         let at = |port: u16| format!("node{node}:{port}");
         Options {
@@ -125,7 +126,7 @@ impl Cluster {
     pub(crate) async fn start(&mut self, node: u64) {
         let mut options = self.options(node);
         if options.bootstrap {
-            // A bootstrap node waits for the nodes in `join`, which tests start after it.
+            // Give the bootstrap node no seeds. It would wait for its seeds, and tests start those nodes later.
             options.join.clear();
         }
         self.start_with(node, options).await.unwrap();
@@ -175,7 +176,8 @@ impl Cluster {
         self.converged_without(0).await
     }
 
-    /// Waits until the cluster has formed and all running nodes except `other` have the same state.
+    /// Waits until the cluster has formed and all running nodes have the same state. Ignores the node with the id
+    /// `other`.
     pub(crate) async fn converged_without(&self, other: u64) -> Arc<State> {
         wait("all nodes hold the same formed state", || {
             let logs = || self.logs.iter().filter(|(id, _)| **id != other);

@@ -12,13 +12,15 @@ const QUIET: Duration = Duration::from_secs(10);
 const ENTRIES: u32 = 10;
 
 struct Stats {
-    /// The RPCs per second that an idle Raft leader sends. The next field is their size, in bytes per second.
+    /// The RPCs per second that an idle Raft leader sends.
     calls: f64,
+    /// The bytes per second that an idle Raft leader sends.
     bytes: f64,
-    /// The time until all nodes had applied each entry, the fastest first.
+    /// For each log entry, the time until all nodes had applied the entry. Sorted in ascending order.
     took: Vec<Duration>,
-    /// The RPCs needed to replicate one log entry. The next field is their total size in bytes.
+    /// The number of RPCs needed to replicate one log entry.
     calls_each: f64,
+    /// The bytes sent to replicate one log entry.
     bytes_each: f64,
 }
 
@@ -70,7 +72,8 @@ async fn measure(nodes: u64) -> Stats {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_leader_sends_frequent_heartbeats_only_to_voters() {
     let Stats { calls, took, .. } = measure(12).await;
-    // The leader calls four other voters five times a second, and seven learners every five seconds.
+    // The Raft leader sends heartbeats to the four other voters five times a second. Each of the seven learners gets a
+    // heartbeat every five seconds.
     assert!(calls < 4.0 * 5.0 + 7.0, "{calls} calls a second");
     assert!(took[took.len() / 2] < EVERYWHERE_WITHIN, "{took:?}");
 }

@@ -6,7 +6,7 @@ use mks::cluster::epoch_log::{Kind, ServeError, StartError};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::time::Duration;
 
-/// The format byte that starts every message. Without it the rest of a message is not decoded.
+/// The format byte that starts every Raft message. A node does not decode a message that lacks this byte.
 const FORMAT: u8 = 7;
 
 async fn three() -> Cluster {
@@ -91,7 +91,8 @@ async fn a_node_that_belongs_to_no_cluster_yet_has_no_vote() {
     let mut cluster = Cluster::new(3);
     cluster.start(2).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
-    // A vote request as a node without a cluster would send it: cluster id 0 and a vote of zeros.
+    // Build the Raft vote request of a node that has no cluster yet. The cluster id and all fields of the vote are
+    // zero.
     let body = Bytes::from_static(&[FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     let refused = cluster.logs[&2].serve("test", Kind::Vote as u32, body).await;
     assert!(matches!(refused, Err(ServeError::OtherCluster { .. })), "{refused:?}");

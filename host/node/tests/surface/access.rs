@@ -43,7 +43,7 @@ fn role(role: &str, grants: &str) -> RoleGrants {
     RoleGrants { role: role.into(), grants: grants.split(' ').map(Into::into).collect() }
 }
 
-/// A node that enforces rights, and audits the keyspace `default`.
+/// A fake node that enforces access control, and records accesses to the keyspace `default` in its audit log.
 pub(crate) struct Guarded {
     pub node: FakeNode,
     home: TempDir,

@@ -45,7 +45,7 @@ async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
     assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
 }
 
-/// A conflict in the keyspace `single`, in which a resolver merged two versions of `key`.
+/// Builds a conflict in which a resolver merged two versions of `key`. The key is in the test keyspace "single".
 fn merged(key: &'static str) -> Trial {
     let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
     let mut versions = Columns::default();

@@ -49,9 +49,9 @@ pub(crate) const CLUSTER_KEY: [u8; 32] = [1; 32];
 pub(crate) const PARTITION_BITS: u8 = 4;
 /// Requests for keys with this prefix get no reply until the test calls [`FakeNode::release`].
 pub(crate) const HELD: &[u8] = b"held";
-/// A keyspace whose n is 1.
+/// The name of a test keyspace with a replication factor of 1.
 pub(crate) const SINGLE: &str = "single";
-/// A causal keyspace.
+/// The name of a causal test keyspace, whose reads return a causal context.
 pub(crate) const CARTS: &str = "carts";
 
 /// The state of the fake event loop: stored values, calls that are held back, and all requests received.

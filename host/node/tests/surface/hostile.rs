@@ -22,7 +22,7 @@ use tonic_prost::ProstCodec;
 
 const PUT: &str = "/mks.v1.Kv/Put";
 
-/// A message of an incompatible schema: field 1 is a number.
+/// A protobuf message that does not match the node's schema, because its field 1 is a number.
 #[derive(Clone, PartialEq, Message)]
 struct WrongSchema {
     #[prost(uint64, tag = "1")]
@@ -239,7 +239,8 @@ async fn cancelled_calls_do_not_stop_the_node_from_serving() {
     assert_serves(&node).await;
 }
 
-/// After the node refuses a message, the rest of it still arrives, on a stream that is already closed.
+/// When the node refuses a large message, it closes the HTTP/2 stream. The rest of the message still arrives on that
+/// closed stream.
 #[tokio::test]
 async fn large_messages_that_are_refused_do_not_end_the_connection() {
     let node = FakeNode::start().await;
@@ -289,7 +290,7 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 
 #[tokio::test]
 async fn unread_responses_do_not_exhaust_the_memory() {
-    // The 1 MiB response budget fits five values of 200 KiB in total, but only one per connection.
+    // The node's 1 MiB budget for responses fits five values of 200 KiB. One connection's share fits only one value.
     let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();

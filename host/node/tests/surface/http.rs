@@ -40,7 +40,7 @@ impl Page {
 /// Sends raw bytes, and reads until the node closes the connection.
 pub(crate) async fn raw(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // A node that refuses early may have closed its side already.
+    // Ignore write errors: the node may reject the request and close the connection before all bytes are sent.
     let _ = stream.write_all(bytes).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
@@ -85,7 +85,7 @@ async fn text_values_can_be_set_and_read_with_urls_and_forms() {
         ("/set?key=b&value=1", "", ""),
         ("/set", form, "key=b&value=1"),
         ("/set?key=b", "content-type: text/plain\r\n", "1"),
-        // `curl --data` sends a raw value with the content type of a form.
+        // `curl --data` labels its body as a form, even if the body is a raw value.
         ("/set?key=b", form, "1"),
     ] {
         ask(&node, "GET", "/set?key=b&value=0").await;
@@ -212,7 +212,8 @@ async fn an_oversized_body_is_refused_before_it_is_sent() {
     let page = parse(&raw(node.http, head.as_bytes()).await);
     assert_eq!(page.error(), (413, "TOO_LARGE".into()));
 
-    // The length of a chunked body is unknown in advance, so the node stops reading at the limit.
+    // The length of a chunked body is unknown in advance, so the node stops reading when the body exceeds the size
+    // limit.
     let chunk = [&b"100000\r\n"[..], &[0; 1 << 20], b"\r\n"].concat();
     let head = format!("PUT {KEYS}/k HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n");
     let bytes = [head.as_bytes(), &chunk.repeat(5)].concat();
@@ -297,7 +298,7 @@ async fn a_refusal_reaches_a_client_that_sends_everything_first() {
         let page = ask_with(&node, method, path, headers, &vec![0; 30 << 20]).await;
         assert_eq!(page.status, status, "{method} {path}");
     }
-    // The gRPC port responds with 505, which shows that it is not the HTTP port.
+    // The gRPC port answers an HTTP/1.1 request with status 505, so that the client can recognize the wrong port.
     let head = "PUT /v1/keyspaces/default/keys/k HTTP/1.1\r\nhost: n\r\ncontent-length: 31457280\r\n\r\n";
     let answer = raw(node.grpc, &[head.as_bytes(), &vec![0; 30 << 20]].concat()).await;
     assert_eq!(parse(&answer).status, 505);

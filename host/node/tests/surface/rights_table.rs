@@ -1,5 +1,6 @@
-//! Every gRPC method and HTTP route, for five kinds of clients. The descriptors and the router supply the list, so a
-//! new method fails here until it has a row.
+//! Tests access control on every gRPC method and HTTP route, for five kinds of clients. The methods and routes are
+//! taken from the protobuf descriptors and the HTTP router. So a new method fails the test until `TABLE` lists who may
+//! call it.
 
 use super::access::{Guarded, reason, with_token};
 use super::fake::{FakeNode, key};
@@ -13,7 +14,8 @@ use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-/// The clients that may use each method: Stranger, Reader, Writer, Operator, Admin. The stranger has no credential.
+/// The clients that may call each method, by initial: Stranger (no credential), Reader, Writer, Operator, Admin. A dash
+/// means that the client is rejected.
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
@@ -69,7 +71,7 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // A get request works for all remaining methods, because their requests also have the key as the first field.
+        // Send a `GetRequest` to all remaining methods. Their own request types also have the key as the first field.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };

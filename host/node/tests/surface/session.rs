@@ -162,7 +162,7 @@ async fn a_session_reads_no_further_than_its_window() {
     while answered.len() < total {
         let open = (total - answered.len()).min(SESSION_WINDOW);
         until("the window fills", || node.held() >= open).await;
-        // Yield, so that a session that reads beyond its window has the chance to do so.
+        // Yield, so that a faulty node has time to start more operations than the session's limit allows.
         tokio::task::yield_now().await;
         assert_eq!(node.held(), open);
         let released = node.release();
@@ -183,7 +183,8 @@ async fn large_results_are_split_into_responses_that_clients_accept() {
     client.send((1..=40).map(|id| (id, get(HELD)))).await;
     until("all are held", || node.held() == 40).await;
     node.release();
-    // The gRPC client refuses messages above 4 MiB, so this fails if the results are not split.
+    // The gRPC client refuses messages above 4 MiB. So the results arrive only if the node splits them into several
+    // messages.
     assert_eq!(client.results(40).await.len(), 40);
 }
 

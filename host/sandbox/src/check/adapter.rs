@@ -6,8 +6,9 @@ use mks_laws::Random;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use std::time::Duration;
 
-/// The largest value that the contract allows, in bytes. One in `LONG_EACH` cases includes a value of this size.
+/// The size of the largest value that a storage adapter must handle, in bytes.
 const LONG_BYTES: usize = 1 << 20;
+/// One in this many test cases includes a value of the maximum size.
 const LONG_EACH: u64 = 64;
 /// The base-2 logarithm of the maximum size of an ordinary test value.
 const SIZE_BITS_MAX: u64 = 16;

@@ -16,11 +16,11 @@ use wasmparser::{
 /// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
 /// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// One instance of a nested component counts as this many items towards the size limit, which allows about 1,000
+/// The cost of one instance of a nested component, counted against [`PARTS_MAX`]. That limit thus allows about 1,000
 /// instances.
 const INSTANCE_PARTS: u64 = 200;
-/// The maximum number of nested modules and components, at any depth. For each of them, the compiler keeps a list of
-/// all its predecessors.
+/// The maximum number of nested modules and components, at any depth. For each one, the compiler keeps a list of all
+/// earlier modules and components.
 const NESTED_MAX: usize = 1_000;
 /// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
 const DEPTH_MAX: usize = 100;
@@ -44,7 +44,7 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
 }
 
 /// Returns an upper bound on the nesting depth of a type section, by counting the byte pairs that start a nested type.
-/// Other data may contain the same pairs.
+/// The count may be too high, because unrelated bytes can form such a pair.
 fn declared_depth(types: Option<&[u8]>) -> usize {
     types.unwrap_or_default().windows(2).filter(|pair| matches!(pair, [0x01, 0x41 | 0x42])).count()
 }
@@ -78,7 +78,7 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Creates an item that consists of `members`. `None` is a leaf that counts as one part.
+    /// Creates a composite item from `members`. A member that is `None` adds one to the item's size, and no depth.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -116,7 +116,8 @@ struct Expansion<'a> {
 }
 
 impl<'a> Expansion<'a> {
-    /// Simulates the instantiation of a component. `given` holds its imports, and is empty for the outermost component.
+    /// Simulates the instantiation of a component. `given` holds the items supplied for its imports, and is empty for
+    /// the outermost component.
     ///
     /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
     fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
@@ -130,7 +131,8 @@ impl<'a> Expansion<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // The compiler scans the module again for each instance of this component.
+                    // Count each KiB of the core module, because the compiler scans the module again for each instance
+                    // of the enclosing component.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -197,7 +199,8 @@ impl<'a> Expansion<'a> {
         Ok(())
     }
 
-    /// Leaves the current scope, and returns an instance with the scope's exports.
+    /// Ends the scope of the current component or instance type. Returns an instance that has the exports of that
+    /// scope.
     fn close(&mut self) -> Result<Item<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
         Item::instance(std::mem::replace(&mut self.scope, outer).exports)
@@ -235,12 +238,12 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // Importing a module is forbidden, but a later check reports that with a better message. Give the module
-            // the maximum cost, so that any attempt to instantiate it exceeds the limit.
+            // Importing a core module is forbidden, but a later check reports the import with a better message. Give
+            // the module the maximum cost, so that instantiating the module exceeds the size limit.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // Count the argument supplied for an import, because it may be larger than the import's declared type.
+        // Use the size of the item supplied for the import. That item may be larger than the import's declared type.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -381,7 +384,7 @@ fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }
 
-/// Returns the member types of `ty`, with `None` for each member that has a name but no type.
+/// Returns the types that `ty` is composed of. A member without a type, such as a flag or an enum case, yields `None`.
 fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
     use ComponentDefinedType as Ty;
     match ty {
@@ -484,7 +487,7 @@ mod tests {
         // The text parser can't nest this deeply, so the next cases are binary. First, nested instance types:
         let types = [&[1_u8][..], &[0x42, 1, 1].repeat(5_000), &[0x42, 0]].concat();
         let types = [HEADER, &section(7, &types)].concat();
-        // Nested components, each of which instantiates its inner component:
+        // The second case nests 150 components. Each component instantiates the component inside it.
         let around = |inner: Vec<u8>, _| [HEADER, &section(4, &inner), &section(5, &[1, 0, 0, 0])].concat();
         let components = (0..150).fold(HEADER.to_vec(), around);
         for component in [types, components] {
@@ -501,7 +504,7 @@ mod tests {
 
     #[test]
     fn a_component_that_stubs_out_system_imports_is_accepted() {
-        // JavaScript plugins have this structure.
+        // Like a JavaScript plugin, this component satisfies its system imports with stubs from a nested component.
         let text = r#"(component
             (component $system
                 (core module $m (func (export "f")))
