@@ -18,7 +18,7 @@ const CHANGES: usize = 8;
 pub(crate) const USERS: [&str; 2] = ["first", "second"];
 const ROLES: [&str; 2] = ["one", "other"];
 const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
-/// The exclusive upper bound of the ids of tokens and public keys.
+/// The simulation gives access tokens and public keys only ids below this number.
 pub(crate) const IDS: u64 = 2;
 
 impl Plan {

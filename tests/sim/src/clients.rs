@@ -134,8 +134,9 @@ impl Clients {
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
-        // Any other retry goes only to the node that knows the request id. In a causal keyspace it must reach the same
-        // process, because a restarted process would create a second sibling.
+        // Except for CRDT operations, a retry goes only to the node that coordinated the first attempt and so knows the
+        // request id. In a causal keyspace, that node must not have restarted, or the retry would create a second
+        // sibling.
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
@@ -191,7 +192,8 @@ impl Clients {
         match plan.mutation {
             Some(Mutation::ReadQuorumShort) if !writes => Some(chosen.unwrap_or(least).max(2) - 1),
             Some(Mutation::WriteQuorumShort) if writes => Some(chosen.unwrap_or(least).max(2) - 1),
-            // If N changes, an explicit quorum could become too small, or larger than N.
+            // Set no explicit quorum in runs that change the replication factor N. The quorum could become too small,
+            // or larger than N.
             _ if plan.faults.has(Fault::Copies) => None,
             _ => chosen,
         }
@@ -220,7 +222,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates })
     }
 
-    /// The values and the causal context that the simulator's own check requests last saw for the key with index `at`.
+    /// Returns the values and the causal context that the simulator last saw for a key in its own requests, which
+    /// verify the cluster. `at` is the index of the key.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -343,8 +346,8 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // The history records a write that counted hints towards W as unacknowledged: quorum reads may miss the write
-        // until the hints are delivered. Its timestamp is also not ordered with other writes.
+        // If hints counted towards W, record the write as unacknowledged. Quorum reads may miss the write until the
+        // hints are delivered, and no quorum ordered its timestamp relative to other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -364,8 +367,8 @@ fn coordinates(request: &Request, machine: &Machine) -> bool {
         Operation::Put { key, .. } | Operation::Delete { key } => {
             state.holds(machine.id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace))
         }
-        // Any node can take the retry of a CRDT operation: a non-owner forwards it to the owner that knows its request
-        // id.
+        // Any node can accept the retry of a CRDT operation. A non-owner forwards the retry to the owner that knows the
+        // request id.
         Operation::Apply { .. } => true,
         _ => false,
     }

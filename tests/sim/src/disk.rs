@@ -42,7 +42,8 @@ struct DiskState {
     fault: DiskFault,
     /// The store stopped after a failed fsync.
     stopped: bool,
-    /// The key of a corrupt record, and the bit that reads return flipped until the record is overwritten.
+    /// The key of a corrupt record, and a random number that selects the flipped bit. Reads return the corrupt value
+    /// until the record is overwritten.
     flipped: Option<(Bytes, u64)>,
     /// The keys of all records that were ever corrupt. The disk may have lost versions of these records.
     corrupted: BTreeSet<Bytes>,

@@ -47,8 +47,8 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Ignore the newest keyspace id until a temporary keyspace has been created, because it belongs to the main
-        // workload.
+        // Use the newest keyspace id only if it belongs to a temporary keyspace, live or dropped. Before the first
+        // temporary keyspace is created, the newest id belongs to the main workload.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());

@@ -91,8 +91,8 @@ faults! {
 }
 
 impl Fault {
-    /// The fault classes that were added after the first regression seeds were recorded. [`crate::plan`] skips them
-    /// where drawing another random number would change what those seeds simulate.
+    /// The fault classes that are newer than the first regression seeds. [`crate::plan`] skips these classes in some
+    /// random choices, because an extra random number would change what the regression seeds simulate.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,

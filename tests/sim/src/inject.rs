@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// The scheduled end of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultEnd {
-    /// Ends one cut of the link from the first node to the second.
+    /// Ends one fault that cuts the network link from the first node to the second. Several such faults can overlap.
     Cut(NodeId, NodeId),
     /// A slow network link returns to its normal speed.
     SlowLink(NodeId, NodeId),
@@ -193,7 +193,7 @@ impl World {
             // Cancel a pending change of N, R or W by requesting the keyspace's current settings.
             keyspace.copies()
         } else if number >> 32 & 3 == 0 {
-            // Write quorums must also overlap each other, or only clocks would order the writes.
+            // Pick W above N/2, so that any two write quorums overlap. Otherwise only clocks would order the writes.
             let n = u64::from(keyspace.n);
             let w = n / 2 + 1 + (number >> 34) % (n - n / 2);
             let r = n + 1 - w + (number >> 44) % w;
@@ -205,8 +205,8 @@ impl World {
         self.propose(Entry::AlterKeyspace { keyspace });
     }
 
-    /// Returns a request that declares a member dead, so that its data counts as lost. This happens at most once in a
-    /// run, and never with bit flips. Otherwise all W copies of a write could be lost.
+    /// Returns a request that declares a member dead, so that the member's data counts as lost. A run declares at most
+    /// one member dead, and none if it also corrupts disks. Otherwise all W copies of a write could be lost.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
         let faults = self.sim.plan.faults;
         let node = gone.filter(|_| !self.sim.node_lost && !faults.has(Fault::BitFlip))?;

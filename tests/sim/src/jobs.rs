@@ -169,8 +169,8 @@ impl World {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // For the injected bug that reports a moved partition as deleted too early, delay the real deletion more,
-            // so that the invariants can notice.
+            // The injected bug `RidEarly` reports a moved partition as deleted too early. With that bug, delay the real
+            // deletion longer, so that the invariants can detect the false report.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));

@@ -28,7 +28,7 @@ use mks_logic::replica;
 
 /// Share of runs with range reads and scans.
 const LISTS_PERCENT: u64 = 12;
-/// In runs that have range reads and scans, the share of gets that they replace.
+/// The percentage of gets that become range reads or scans, in runs that enable range reads and scans.
 const PAGES_PERCENT: u64 = 60;
 /// The number of sort keys for each partition key, in runs with range reads and scans.
 const SORT_KEYS: u64 = 5;
@@ -148,8 +148,9 @@ impl World {
         }
     }
 
-    /// Drops messages that an older release cannot decode, and answers scans for [`Mutation::ScanOldOwner`]. Returns
-    /// true if the message must not be delivered.
+    /// Intercepts the messages of range reads, scans and watches. Drops them if the receiver's release is too old to
+    /// decode them. With the injected bug [`Mutation::ScanOldOwner`], answers a forwarded scan from the sender's own
+    /// disk. Returns true if the message must not be delivered.
     pub(crate) fn intercept_list(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
             Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),

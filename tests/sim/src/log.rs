@@ -22,9 +22,10 @@ pub const PARTITION_BITS: u8 = 4;
 pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
 
 const KEYSPACE_NAME: &str = "sim";
-/// The second keyspace of some runs, which starts with the settings of [`KEYSPACE`].
+/// The id of the second keyspace that some runs have. This keyspace starts with the settings of the main keyspace,
+/// [`KEYSPACE`].
 pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
-/// The two version labels between which a keyspace's uploaded plugin is upgraded and rolled back.
+/// The version labels of a keyspace's uploaded plugin. Upgrades and rollbacks switch between these two versions.
 const FIRST_VERSION: &str = "1";
 const NEXT_VERSION: &str = "2";
 
@@ -172,7 +173,8 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     Arc::new(state)
 }
 
-/// Identifies the current membership change and its phase.
+/// Returns the progress of membership changes: (number of changes, whether a change is active, whether that change is
+/// closing).
 fn step(state: &State) -> (u64, bool, bool) {
     let closing = state.change.as_ref().is_some_and(|change| change.closing.is_some());
     (state.changes, state.change.is_some(), closing)
@@ -326,7 +328,8 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // A join entry from before the node's last restart was committed late and fenced the node, so restart it.
+            // The node is fenced because a join entry from before its last restart was committed late. Restart the
+            // node.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

@@ -47,8 +47,9 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// Earlier cluster states of this node, each with its log position and the disk's fsync count when it was replaced.
-    /// A power cut rolls back to the oldest state that was replaced since the last fsync.
+    /// The earlier cluster states of this node, which a power cut may restore. Each entry is (the disk's fsync count
+    /// when the state was replaced, the state, its log position). A power cut restores the oldest state that was
+    /// replaced since the last fsync.
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
@@ -215,8 +216,8 @@ impl World {
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // The id of each start (boot id) must be random. The node derives its message ids from it, and replies to
-        // messages from before the restart may still arrive.
+        // The boot id, which identifies one start of a node, must be random. The node derives its message ids from the
+        // boot id, and replies to messages from before the restart may still arrive.
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);

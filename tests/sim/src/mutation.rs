@@ -266,8 +266,8 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // Nodes detect a repeated CRDT operation by its stored receipt, so the bugs that repeat operations drop the
-        // receipt.
+        // A node detects a repeated CRDT operation by the stored operation id (receipt). The injected bugs that repeat
+        // operations must therefore drop the receipt.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -276,8 +276,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // Mark the duplicate as a repair. It has the original's timestamp, so a replica would refuse it as a
-                // stale client write.
+                // Mark the duplicate write as a repair. The duplicate has the timestamp of the original write, so a
+                // replica would refuse it as a stale client write.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };

@@ -275,8 +275,8 @@ impl World {
         }
     }
 
-    /// If the node `one` is losing a partition, returns a node that is gaining that partition, and vice versa. Uses the
-    /// coordinator's view of the cluster.
+    /// If the node `one` is losing a partition, returns a node that is gaining the partition. If `one` is gaining a
+    /// partition, returns a node that is losing the partition. Uses the coordinator's view of the cluster.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

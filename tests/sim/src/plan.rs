@@ -21,7 +21,7 @@ const GC_PERCENT: u64 = 8;
 const LATE_HINTS_PERCENT: u64 = 20;
 /// Share of runs in which the replication factor changes.
 const COPIES_PERCENT: u64 = 15;
-/// Share of the runs with a changing replication factor that have a second keyspace.
+/// Among the runs that change the replication factor, the percentage that have a second keyspace.
 const NEIGHBOUR_PERCENT: u64 = 50;
 /// Share of runs in which the keyspace's plugin is upgraded.
 const UPGRADE_PERCENT: u64 = 15;
@@ -126,7 +126,8 @@ fn workload(seed: u64, rng: &mut Rng) -> Workload {
     if Rng::new(seed, part::JOINED).chance(10) { Workload::Joins } else { kind }
 }
 
-/// Picks the share of writes with a sloppy quorum. It is 0 for three nodes, which usually leave no node to hold a hint.
+/// Picks the percentage of writes that request a sloppy quorum. Returns 0 for a cluster of three nodes, where usually
+/// every node is a replica and no fallback node can hold a hint.
 fn sloppy(seed: u64, nodes: u64) -> u64 {
     let share = Rng::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
     if nodes > 3 { share } else { 0 }
@@ -334,8 +335,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Skip recently added fault classes: drawing a random number for each would change what the regression
-            // seeds simulate.
+            // Leave the newer fault classes (`Fault::LATER`) unchanged. Drawing a random number for each of them would
+            // change what the regression seeds simulate.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -534,8 +535,8 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // Keep the default capacity for request ids. If an id were evicted, a retry of its write would create a
-            // second sibling.
+            // Let nodes remember the default number of request ids. If a node forgot the id of a write, a retry of that
+            // write would create a second sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

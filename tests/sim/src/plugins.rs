@@ -129,8 +129,9 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Returns whether `data_type` is the shadow (trial) plugin, or an injected failure of the CRDT call. The modes
-    /// that return invalid resolver results make only the shadow fail, because CRDTs have no such results.
+    /// Returns whether `data_type` is the shadow (trial) plugin. Returns an error if the CRDT call must fail because of
+    /// an injected fault. Traps and exceeded budgets fail the calls of every plugin. All other modes except `Wrong`
+    /// fail only the shadow plugin, because invalid resolver results do not apply to CRDTs.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

@@ -162,8 +162,8 @@ fn liveness(world: &mut World) {
     }
     world.advance((DEADLINE_MS + 200) * MS);
     if moves || workload.is_merged() {
-        // Run anti-entropy: an unacknowledged write leaves no hints, so nothing else brings it to a partition's new
-        // replicas.
+        // Run anti-entropy. An unacknowledged write leaves no hints, so only anti-entropy copies such a write to a
+        // partition's new replicas.
         world.repair_all(&nodes);
     }
     if workload.is_merged() {

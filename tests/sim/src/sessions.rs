@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return.
     pub promised: Hlc,
-    /// Whether, when the read began, every node allowed tombstone GC to purge the oldest version that the read may
-    /// return.
+    /// Whether tombstone GC may have purged the oldest version that the read may return. True if that version's
+    /// timestamp was at or below every node's GC watermark when the read began.
     pub below_watermark: bool,
 }
 

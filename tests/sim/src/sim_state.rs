@@ -107,8 +107,8 @@ impl SimState {
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // Compare only the number of applied membership changes, because the metadata log keeps growing with other
-            // entries.
+            // Judge whether a node is behind by its applied membership changes, not by its log position. The metadata
+            // log keeps growing with unrelated entries.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
                 return Err(format!("{} still moves {moves:?}", machine.id));

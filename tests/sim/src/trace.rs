@@ -11,7 +11,7 @@ pub enum Retention {
     Nothing,
     /// Keeps only a hash of the trace, to compare runs.
     Hash,
-    /// Keeps a hash of the whole trace, and up to this number of its last lines.
+    /// Keeps a hash of the whole trace, and the last lines of the trace. The value is the maximum number of lines.
     Lines(usize),
 }
 

@@ -168,7 +168,7 @@ impl World {
 
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        // A killed node never answers, so the poll is repeated after its deadline.
+        // Schedule a retry of the poll at the request deadline, because a node that crashes never answers.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;

@@ -95,7 +95,8 @@ pub(crate) enum Event {
     SkipTime(u64),
     /// One machine is switched off for [`Plan::away_us`].
     Away,
-    /// Cuts a link: sender, receiver, duration in microseconds, and a random number.
+    /// Cuts a network link in one direction. The fields are the sender, the receiver, the duration in microseconds, and
+    /// a random number that decides whether the connection breaks.
     Cut(NodeId, NodeId, u64, u64),
     FaultEnd(FaultEnd),
 }

@@ -31,8 +31,8 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Skip a write that a power cut or tombstone GC may have removed: the reply to a retry can still
-            // acknowledge it.
+            // Skip a write that a power cut or tombstone GC may have removed. A node can acknowledge the retry of a
+            // write even after the write was removed.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }

@@ -20,8 +20,8 @@ pub(super) struct Epochs {
     states: BTreeMap<usize, Arc<State>>,
     /// The latest epoch of each process. After a power cut, the next process may start from an earlier epoch.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch in which each attempt of a write began, by key, dot (version id) and timestamp. The timestamp
-    /// distinguishes attempts, and dots of different keys can be equal.
+    /// The epoch in which each attempt of a write began, indexed by (key, dot, timestamp). The dot (version id) alone
+    /// is not unique: attempts of one write share a dot, and different keys can have equal dots.
     began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
@@ -49,7 +49,8 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // Skip writes that have no dot (version id) yet, because their timestamps alone may not tell them apart.
+            // Track only writes that already have a dot (version id). Two writes without a dot may have equal
+            // timestamps, and would be confused.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }

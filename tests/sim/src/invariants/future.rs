@@ -1,7 +1,7 @@
-//! Checks that one wall clock that is far ahead does not pull the hybrid logical clock of any node ahead.
+//! Checks that a single wall clock that is far ahead does not advance the hybrid logical clock of any node.
 //!
-//! The check stops once the wall clocks of two nodes have been ahead. An isolated node may not have
-//! noticed that the first of these clocks was corrected.
+//! The check stops once a second node's wall clock has been ahead, even at a different time. An isolated node may have
+//! missed the correction of the first clock, and so see two clocks ahead at once.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;

@@ -39,7 +39,8 @@ impl Invariant for Handover {
     }
 
     fn recovered(&mut self, sim: &SimState) -> Verdict {
-        // In runs with very short disk queues, an overloaded replica may refuse a hint repeatedly.
+        // Runs with very short disk queues may leave a hint undelivered, because an overloaded replica can refuse the
+        // hint repeatedly.
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
             // Skip a write that was later deleted, if tombstone GC has already removed the tombstone.

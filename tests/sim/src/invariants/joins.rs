@@ -29,7 +29,8 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // While the resolver is unavailable, a read returns all siblings and cannot show a tombstone among them.
+        // Relax the check while the resolver plugin may be unavailable. A read then returns all siblings unresolved,
+        // and the reply omits tombstones.
         let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
         let lenient_until = if lenient { sim.healed_us } else { 0 };
         for (at, key) in sim.keys.iter().enumerate() {
@@ -63,8 +64,8 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
-/// Checks a read that ran from `began` to `ended` and returned the values `there`. Returns the reason if the recorded
-/// writes cannot explain that result.
+/// Checks one read against the recorded writes of its key. `there` holds the values that the read returned. If the
+/// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
     // Once a delete has begun, a read may be empty. While the resolver plugin fails, the read may also return later

@@ -176,8 +176,8 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether a record contains or supersedes a write, judged by the write's causal `context` if it has one, and otherwise
-/// by timestamp. In keyspaces that merge values on writes, a tombstone also supersedes all later writes.
+/// Whether a record contains or supersedes a write. Compares causal contexts if the write has a `context`, and
+/// timestamps otherwise. In keyspaces that merge values on writes, a tombstone also supersedes all later writes.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

@@ -1,10 +1,11 @@
-//! Checks that a write keeps its timestamp once its coordinator knows that a majority of the replicas stored it.
+//! Checks that a write's timestamp is final once the coordinator knows that a majority of the replicas stored the
+//! write.
 //!
 //! A client may have read and replaced the value by then. A new timestamp would resurrect the value over the
 //! acknowledged replacement.
 //!
-//! Causal keyspaces are exempt, because timestamps do not order their writes. So are moves and epoch changes, after
-//! which a write is resent to other replicas and needs a new timestamp.
+//! Causal keyspaces are exempt, because timestamps do not order their writes. Writes during a partition move or an
+//! epoch change are also exempt: the coordinator resends them to other replicas with a new timestamp.
 
 use super::{Invariant, Replied, Verdict};
 use crate::clients::{number, parts};
@@ -128,8 +129,9 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// When the client gets its reply, forgets a write that no majority has acknowledged, because the coordinator
-    /// ignores later acknowledgements. Any other write stays tracked: a retry must keep its timestamp.
+    /// When the client gets its reply, stops tracking the write unless a majority has acknowledged it. The coordinator
+    /// ignores acknowledgements after the reply. A write with a majority stays tracked, because a retry must keep the
+    /// write's timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

@@ -12,7 +12,8 @@ use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
-/// The permissions to check: a right, a keyspace, and the grants that allow this right on this keyspace.
+/// The access checks to test. Each entry has a right, a keyspace name, and the grants that must allow that right on
+/// that keyspace.
 const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),

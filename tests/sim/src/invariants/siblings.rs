@@ -20,7 +20,7 @@ impl Invariant for Siblings {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // The invariant `data-types` checks keyspaces with a data type.
+        // Check only causal keyspaces without a CRDT. The invariant `data-types` checks CRDT keyspaces.
         if !sim.plan.workload.is_causal() || sim.plan.workload.is_typed() {
             return Ok(());
         }
@@ -81,8 +81,9 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     found
 }
 
-/// Returns the written values that a read accounts for: those that it returned (`there`), and those that a returned
-/// value or a delete superseded, directly or indirectly. Only writes that began before the read `ended` count.
+/// Returns the written values that a read accounts for. These are the returned values (`there`), plus all values that a
+/// returned value or a delete superseded, directly or indirectly. Writes that began after the end of the read are
+/// ignored.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();

@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 pub(super) struct Timestamps {
     /// The latest timestamp that each replica has fsynced for each key.
     synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
-    /// For each key, its write acknowledgements in time order: when each arrived, and the highest timestamp
-    /// acknowledged until then.
+    /// The write acknowledgements of each key, in order of arrival. Each entry is (arrival time, highest timestamp
+    /// acknowledged so far).
     acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
 }
 
@@ -46,7 +46,7 @@ impl Invariant for Timestamps {
         for job in group {
             let key = job.key.engine_key(PARTITION_BITS);
             let disk = &sim.machine(node).disk;
-            // Corruption and the drop of a keyspace both remove versions.
+            // Skip corrupted records and dropped keyspaces. Both lose versions, so a record's timestamp may decrease.
             if disk.was_corrupted(&key) || sim.log.state.is_dropped(job.key.keyspace) {
                 continue;
             }

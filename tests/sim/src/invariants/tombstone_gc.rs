@@ -18,8 +18,8 @@ use mks_logic::protocol::job::WriteJob;
 #[derive(Debug, Default)]
 pub(super) struct TombstoneGc;
 
-/// Whether a record holds a value that the tombstone with this timestamp deleted, but not the tombstone itself. A
-/// resolver failure can leave both in one record, which is safe because GC purges them together.
+/// Whether a record holds a deleted value without the tombstone that deleted it. `timestamp` identifies the tombstone.
+/// A resolver failure can leave the value beside the tombstone, which is safe because GC purges them together.
 fn has_superseded(record: &Record, timestamp: Hlc) -> bool {
     let versions = record.versions();
     versions.iter().any(|version| version.written < timestamp && !version.is_tombstone())

@@ -24,7 +24,8 @@ impl Invariant for Visibility {
         if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // While a resolver fails, a read returns all siblings and cannot show a tombstone among them.
+        // Relax the check while the resolver plugin may fail. A read then returns all siblings unresolved, and the
+        // reply omits tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
         match violations(&sim.history.events, lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
@@ -38,10 +39,12 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The deletes of a key, sorted by start time. Each has the latest end time of all deletes so far, or `None` once
-    /// one is unacknowledged. Every key starts as deleted.
+    /// The deletes of a key, sorted by start time. Each entry is (start time, latest end time of this and all earlier
+    /// deletes). The end time is `None` from the first unacknowledged delete on. A delete at time 0 represents the
+    /// initially absent key.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
-    /// The acknowledged writes of a key, sorted by end time. Each has the latest start time of all these writes so far.
+    /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, latest start time of this and all
+    /// earlier entries).
     acked: Vec<(TimeUs, TimeUs)>,
 }
 
@@ -71,7 +74,7 @@ impl Writes {
         writes
     }
 
-    /// The latest start of any write that was acknowledged before `by`.
+    /// Returns the latest start time among the writes that were acknowledged before the time `by`.
     fn latest_start(&self, by: TimeUs) -> TimeUs {
         self.acked[..self.acked.partition_point(|(ended, _)| *ended < by)].last().map_or(0, |(_, began)| *began)
     }
@@ -86,8 +89,9 @@ impl Writes {
     }
 }
 
-/// Returns all reads that a regular register could not have returned. A read that began before `lenient_until` passes
-/// if one of its siblings is valid, or if the key may be absent.
+/// Returns the reads that violate regular register semantics: a read must return the last acknowledged write or a
+/// concurrent write. Reads that began before the time `lenient_until` may return several siblings. Such a read passes
+/// if one sibling is a valid result, or if "not found" would be a valid result.
 #[must_use]
 pub fn violations(events: &[Event], lenient_until: TimeUs) -> Vec<Event> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();

@@ -19,8 +19,8 @@ impl Invariant for Watched {
     }
 
     fn polled(&mut self, sim: &SimState, watcher: usize, polled: &Polled) -> Verdict {
-        // Skip runs with disk corruption: losing the only copy of an unacknowledged write makes a key's timestamp go
-        // back.
+        // Skip runs with disk corruption. Corruption can destroy the only copy of an unacknowledged write, and the
+        // key's timestamp then decreases.
         let is_ordered = sim.plan.last_write_wins() && !sim.plan.faults.has(Fault::BitFlip);
         let Some(source) = polled.cursor.source.filter(|_| is_ordered) else { return Ok(()) };
         for change in &polled.changes {
