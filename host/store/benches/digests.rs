@@ -116,7 +116,8 @@ impl MetaCache for CachedMeta {
     }
 }
 
-/// A resolver that keeps the last version in its input. That is last write wins, as writes arrive in timestamp order.
+/// A resolver that keeps the last version in its input. The benchmark writes in timestamp order, so this equals last-
+/// write-wins.
 struct LastWins;
 
 impl Resolve for LastWins {

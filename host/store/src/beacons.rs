@@ -97,7 +97,8 @@ impl Beacons {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // This write may fail or be lost. An outdated file may miss some data loss, but never causes a false alarm.
+        // Saving the beacon's number may fail. With an outdated number, the startup check may miss lost writes, but
+        // never raises a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -106,7 +106,7 @@ fn run_maintenance(name: &str, shared: &Shared, space: &SpaceMonitor) -> Result<
         }
         let began = Instant::now();
         let maintained = shared.mutate(|plugin| plugin.maintain(space.level()));
-        // The plugin may have ignored a failed fsync.
+        // Check the host's own record of failed fsyncs, because the plugin may have ignored the error.
         if shared.files.has_failed() {
             return Err(StoreError::Fatal("an fsync has failed".into()));
         }

@@ -22,7 +22,7 @@ const PRESSURE_MAX: f64 = 0.5;
 
 /// How long a bulk copy waits for a stalled engine before it fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
-/// How often a paused bulk copy checks the engine's write backlog.
+/// Interval at which a paused bulk copy checks the engine's write backlog.
 const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// Whether an engine creates its files or opens existing ones.

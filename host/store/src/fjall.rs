@@ -45,15 +45,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use write_back::{PacingFilter, WriteBack};
 
-/// Total size of rotated journals at which all keyspaces flush, bytes. This is the size of one journal, and fjall's
-/// minimum. So a start usually replays only the active journal; that replay takes most of the startup time.
+/// All keyspaces flush when fjall's full journals reach this total size, bytes. The value is fjall's minimum, and the
+/// size of one journal. So a start usually replays only one journal, which takes most of the startup time.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
 /// Minimum number of fjall workers.
 ///
-/// fjall's first worker never compacts. While the other workers are busy, it requeues pending compactions in a loop
-/// that takes a whole core. Each flush queues one compaction per worker. With two workers the loop runs throughout
-/// every long compaction, with four hardly ever.
+/// fjall's first worker never compacts. While all other workers are busy, the first worker requeues pending compactions
+/// in a loop that takes a whole core. With two workers, that loop runs throughout every long compaction. With four
+/// workers, it hardly ever runs.
 const WORKERS_MIN: usize = 4;
 
 /// Size of fjall's cache of file descriptors. An evicted file is reopened when it is read.
@@ -352,9 +352,9 @@ impl Engine for Fjall {
     fn sync(&self) -> Result<(), StoreError> {
         // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
         self.journal_sync.sync()?;
-        // `persist` writes nothing here, but fails if a worker of fjall has failed. That also covers a write error in a
-        // new journal that `journal_sync` had not opened yet. A short race remains: the worker has seen the error, but
-        // has not poisoned the database yet.
+        // fjall's `persist` writes nothing here, but fails if a worker of fjall has failed. So it also reports a write
+        // error in a journal that this store has not opened for syncing yet. It misses an error only in the moment
+        // before the worker marks the database as failed.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

@@ -21,7 +21,7 @@ const WRITE_SLOW: Duration = Duration::from_millis(2);
 /// How long a writer waits for a stalled engine before the write fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// How often a blocked writer checks the engine's write backlog.
+/// Interval at which a blocked writer checks the engine's write backlog.
 const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// The state that only an engine on disk needs: detection of lost writes, free-space checks and the directory lock.
@@ -54,9 +54,9 @@ pub(crate) struct Guard {
 
 /// Whether the store is healthy, read-only or stopped.
 ///
-/// After a failed write or fsync the contents of the disk are unknown, so the engine gets no further writes. But a
-/// failed write does not affect reads. So if the disk is full, the store stays readable until space is free, and stops
-/// then.
+/// After a failed write or fsync the contents of the disk are unknown, so the engine gets no further writes. If a full
+/// disk caused the failed write, the store still serves reads. Once space is free, the store stops, so that a restart
+/// can recover it.
 #[derive(Debug, Default)]
 struct Health {
     /// Why the store has stopped.
@@ -186,8 +186,8 @@ impl Guard {
         let stalled_since = Instant::now();
         while pressure >= 1.0 {
             if stalled_since.elapsed() > STALL_MAX {
-                // If the engine's threads have died, this sync fails and stops the store. Otherwise the disk is just
-                // too slow.
+                // This sync fails and stops the store if the engine's threads have died. If the sync succeeds, the
+                // write stall was caused by a slow disk.
                 self.engine.sync().map_err(|e| self.health.stop(&e))?;
                 return Err(StoreError::Io(format!("the engine has flushed nothing for {STALL_MAX:?}")));
             }

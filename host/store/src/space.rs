@@ -78,8 +78,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes may use half of the reserve before the engine reclaims any space. So the disk counts as exhausted
-            // only well below that.
+            // Deletes may use half of the disk reserve before the engine reclaims any space. So the disk counts as
+            // exhausted only when an eighth of the reserve is left.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

@@ -140,8 +140,8 @@ pub(crate) fn swap(
     // Free the space of a copy that an earlier attempt left behind.
     remove_building(home)?;
     let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
-    // The current store has opened, so delete any store left by an earlier migration. This one needs its directory
-    // name.
+    // Delete any store left by an earlier migration, because the next migration reuses those directories. This is safe,
+    // as the current store has opened.
     remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve);

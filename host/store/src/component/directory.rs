@@ -186,8 +186,8 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // A failed write may leave some bytes, which are truncated here. Record the real file length first, so that
-            // if this truncation fails, a later one by the plugin is not skipped as unnecessary.
+            // A failed write may leave some bytes at the end of the file, so truncate them. First cache the file's real
+            // length. If the truncation fails, an outdated length would make the host skip the plugin's own truncation.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
@@ -232,8 +232,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // The plugin can't write during this call, so the file can leave the dirty list. A stale entry there would keep
-        // the file's space allocated after its deletion.
+        // The file is synced and the plugin can't write during this call, so remove the file from the list of unsynced
+        // files. That list keeps files open, which would keep a deleted file's space allocated.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }

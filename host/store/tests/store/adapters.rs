@@ -163,7 +163,7 @@ fn only_user_data_passes_through_the_adapters() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // Corrupt records that a scrub has set aside are in the digests table, but as user data they pass the adapters.
+    // The digests table also stores quarantined (corrupt) records. They are user data, so they pass the adapters.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };
@@ -347,8 +347,8 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // A release may also leave `building/`, if it migrated the store a second time and failed to switch to the
-        // copy.
+        // A crash may also leave `building/`: an earlier release could start a second migration, and fail before it
+        // switched to the copy.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();

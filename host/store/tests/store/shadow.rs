@@ -163,7 +163,7 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
             while stats(&*store).lag > 300 {
                 sleep(Duration::from_millis(1));
             }
-            // A plugin engine needs a minute for this loop on a slow machine.
+            // The timeout is long, because a plugin engine needs a minute for the backfill on a slow machine.
             assert!(began.elapsed() < Duration::from_secs(300), "{:?}", stats(&*store));
             sleep(Duration::from_micros(300));
         }

@@ -6,10 +6,10 @@ use mks_logic::port::{Change, Durability, Table};
 use mks_store::{Options, open};
 
 const KEYS: u64 = 20_000;
-/// The keys are long enough to fill many SSTables by themselves, all of which may refer to the same blob file.
+/// Length of a key, bytes. Such long keys fill many SSTables, even if the values are stored in separate blob files.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 3 << 10;
-/// How often each value is written on average.
+/// Average number of writes per key.
 const TIMES: u64 = 8;
 
 /// A xorshift generator of pseudo-random numbers.
