@@ -185,7 +185,9 @@ impl Server {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
-            () = served_connection.unread.stalled() => return net::closed_stalled(surface, &served_connection.connection),
+            () = served_connection.unread.stalled() => {
+                return net::closed_stalled(surface, &served_connection.connection);
+            }
             () = served_connection.idle() => {
                 connection.as_mut().graceful_shutdown();
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;

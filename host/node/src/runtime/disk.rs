@@ -1,8 +1,8 @@
 //! The disk threads, which run all blocking storage jobs so that the event loop never waits for the disk.
 //!
 //! - The writer thread does group commit without a timer. It takes the queued writes, merges them with the stored
-//!   records ([`replica::merge_writes`]), and commits them as one batch with at most one fsync. There is only one writer, so
-//!   a key never has two merges in flight.
+//!   records ([`replica::merge_writes`]), and commits them as one batch with at most one fsync. There is only one
+//!   writer, so a key never has two merges in flight.
 //! - The reader threads serve the reads that clients wait for.
 //! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
 //! - The plugin thread calls plugins for reads: it queries data types and merges siblings.

@@ -108,7 +108,8 @@ proptest! {
         let mut state = in_zones(&["", "a", "b", "a", "b", "c", ""]);
         let mut voters = set(&[1]);
         for (node, member_state, up) in steps {
-            let member_state = [MemberState::Up, MemberState::Up, MemberState::Leaving, MemberState::Dead][usize::from(member_state)];
+            let states = [MemberState::Up, MemberState::Up, MemberState::Leaving, MemberState::Dead];
+            let member_state = states[usize::from(member_state)];
             set_state(&mut state, node, member_state);
             let answers = |node: NodeId| up >> node.0 & 1 == 1;
             let Some(next) = state.next_voters(&voters, answers, answers) else { continue };

@@ -105,7 +105,7 @@ struct Distrust {
 }
 
 /// A record that was restored from other owners while a write acknowledged here may still have been in flight to them.
-/// This node does not serve it until it has been compared again. The store remembers it too: see [`crate::replica::scrub`].
+/// This node does not serve the record until it has been compared again. [`crate::replica::scrub`] stores that mark.
 #[derive(Debug)]
 struct Restored {
     key: Key,

@@ -98,7 +98,8 @@ fn an_error_of_the_data_type_is_returned_and_a_retry_runs_again() {
     }
     let out = solo.submit(apply("a"));
     let out = read(&mut solo, &out);
-    let done = |e: &Effect| matches!(e, Effect::Disk(Job::Write(job)) if matches!(job.apply.as_ref().unwrap().action, ApplyAction::Operate(_)));
+    let operates = |action: &ApplyAction| matches!(action, ApplyAction::Operate(_));
+    let done = |e: &Effect| matches!(e, Effect::Disk(Job::Write(job)) if operates(&job.apply.as_ref().unwrap().action));
     assert!(out.iter().any(done), "no earlier attempt was applied: {out:?}");
 }
 

@@ -485,7 +485,8 @@ proptest! {
     #[test]
     fn an_invalid_answer_ends_a_session(covered: u32, bucket in 0u16..1_024, bits in 0u8..16, prints: Vec<u64>) {
         let (mut session, _) = Session::new(range(Age::Closed), PLUGIN_HASH, 1, 100, PARTITION_BITS);
-        let SyncAction::Ask(root) = session.found(Found::Digests(Some(crate::index::digest::zeroed()))) else { panic!() };
+        let zeroed = Found::Digests(Some(crate::index::digest::zeroed()));
+        let SyncAction::Ask(root) = session.found(zeroed) else { panic!() };
         let list = List { bucket, bits, slices: vec![0], prints, more: true };
         let action = session.answered(&root, SyncAnswer::Lists { lists: vec![list], covered });
         prop_assert_eq!(action, SyncAction::Done(End::InvalidAnswer));

@@ -29,7 +29,8 @@ proptest! {
         how in 0usize..5,
         breaks in any::<bool>(),
     ) {
-        let rules = [FakeResolver::Work, FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing][how];
+        use FakeResolver::{Fail, Missing, Nonsense, Short, Work};
+        let rules = [Work, Fail, Nonsense, Short, Missing][how];
         let (one, other) = (Disk::default(), Disk::default());
         let mut log = TrialLog::default();
         log.set_shadows(&shadows());

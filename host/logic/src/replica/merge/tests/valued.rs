@@ -50,7 +50,9 @@ proptest! {
                 commit_group(&owners[to], FakeResolver::Work, &[WriteJob { version, ..jobs[0].clone() }]);
             }
         };
-        jobs.iter().rev().step_by(2).for_each(|job| drop(commit_group(&owners[2], FakeResolver::Work, std::slice::from_ref(job))));
+        for job in jobs.iter().rev().step_by(2) {
+            commit_group(&owners[2], FakeResolver::Work, std::slice::from_ref(job));
+        }
         for (to, from) in [(1, 0), (2, 1), (0, 2), (1, 0), (2, 0)] {
             replicate(to, from);
         }
