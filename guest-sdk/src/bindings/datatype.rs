@@ -17,7 +17,7 @@ pub mod my_key_store {
             /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone)]
             pub struct Info {
-                /// 1 to 64 characters from a-z, 0-9 and `-`.
+                /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
                 /// A human-readable version of at most 64 characters, such as `1.4.2`.
                 ///
@@ -64,11 +64,11 @@ pub mod exports {
                 pub struct Dot {
                     /// The id of the node that runs the update. That node is a replica of the key.
                     pub node: u64,
-                    /// The incarnation of the node. It changes each time the node starts on its data directory, and after the node
-                    /// has lost or dropped records. In both cases, a local state may lack earlier updates of the node.
+                    /// The incarnation (start number) of the updating node. It changes each time the node starts, and after the
+                    /// node has lost or dropped records. In both cases, the node's stored state may lack its own earlier updates.
                     pub incarnation: u64,
-                    /// Increases with each update by this node and incarnation. All keys share the counter, so the counters of one
-                    /// key have gaps.
+                    /// A sequence number that increases with each update by one node in one incarnation. All keys share the
+                    /// sequence, so the numbers of one key have gaps.
                     pub counter: u64,
                 }
                 impl ::core::fmt::Debug for Dot {
@@ -83,7 +83,7 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The id and time of an update. An update has no other source of uniqueness or time.
+                /// The unique id and the time that the host passes to a CRDT update. The plugin has no other source of either.
                 #[repr(C)]
                 #[derive(Clone, Copy)]
                 pub struct Context {
@@ -111,10 +111,10 @@ pub mod exports {
                 /// The result of a successful update.
                 #[derive(Clone)]
                 pub struct Effect {
-                    /// The new state. It must equal the `merge` of the old state and the delta.
+                    /// The CRDT state after the update. It must equal the `merge` of the old state and `delta`.
                     pub state: _rt::Vec<u8>,
-                    /// The smallest state that applies this change when another replica merges it. If absent, the node replicates
-                    /// the whole state.
+                    /// The delta of an update: the smallest CRDT state that applies the update when another replica merges it. If
+                    /// absent, the node replicates the whole state.
                     pub delta: Option<_rt::Vec<u8>>,
                     /// The reply for the client that sent the operation.
                     pub reply: Option<_rt::Vec<u8>>,
@@ -676,7 +676,7 @@ pub mod exports {
                         state: Option<_rt::Vec<u8>>,
                         op: _rt::Vec<u8>,
                     ) -> Result<Effect, _rt::String>;
-                    /// Returns the join of one or more states or deltas. Each input is a state that `validate` accepts.
+                    /// Merges one or more CRDT states or deltas into one state. Each input is a state that `validate` accepts.
                     #[allow(async_fn_in_trait)]
                     fn merge(
                         states: _rt::Vec<_rt::Vec<u8>>,
@@ -687,12 +687,12 @@ pub mod exports {
                         state: _rt::Vec<u8>,
                         question: _rt::Vec<u8>,
                     ) -> Result<_rt::Vec<u8>, _rt::String>;
-                    /// Checks that the bytes are a valid state. Only the law checker calls it, because nodes store only states that the
-                    /// data type produced.
+                    /// Checks that the bytes are a valid CRDT state. Only the property tests of `mks plugin check` call it, because
+                    /// nodes store only states that the data type produced.
                     #[allow(async_fn_in_trait)]
                     fn validate(state: _rt::Vec<u8>) -> Result<(), _rt::String>;
-                    /// Generates a typical operation for the law checker. The same seed must give the same operation. If the result is
-                    /// `none`, the checker generates an operation itself.
+                    /// Generates a typical operation for the property tests of `mks plugin check`. The same seed must give the same
+                    /// operation. If the result is `none`, the tests generate an operation themselves.
                     #[allow(async_fn_in_trait)]
                     fn sample(seed: u64) -> Option<_rt::Vec<u8>>;
                 }

@@ -17,7 +17,7 @@ pub mod my_key_store {
             /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone)]
             pub struct Info {
-                /// 1 to 64 characters from a-z, 0-9 and `-`.
+                /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
                 /// A human-readable version of at most 64 characters, such as `1.4.2`.
                 ///
@@ -66,21 +66,21 @@ pub mod exports {
                 /// The rows of a conflict are sorted by dot. A dot is the unique id of a version: (node, incarnation, counter).
                 #[derive(Clone)]
                 pub struct Columns {
-                    /// For each conflict, the index one past its last row.
+                    /// For each conflict in a batch, the index one past its last row. Each row is one conflicting version.
                     pub ends: _rt::Vec<u32>,
-                    /// First part of the dot: the id of the node that coordinated the write.
+                    /// The id of the node that coordinated each write. It is the first part of the version's unique id (dot).
                     pub nodes: _rt::Vec<u64>,
-                    /// Second part of the dot: the coordinator's incarnation, which changes each time that node starts.
+                    /// The incarnation (start number) of the node that coordinated each write. It is the second part of the dot.
                     pub incarnations: _rt::Vec<u64>,
-                    /// Third part of the dot: the sequence number of the write within the coordinator's incarnation.
+                    /// The sequence number of each write since its coordinator started. It is the third part of the dot.
                     pub counters: _rt::Vec<u64>,
                     /// The timestamp of the write, from a hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit
                     /// counter.
                     pub written: _rt::Vec<u64>,
                     /// The size of the value in bytes.
                     pub sizes: _rt::Vec<u32>,
-                    /// Flags. Bit 0 is set if the version is a tombstone (a delete). The other bits are reserved: they are zero,
-                    /// and a resolver must ignore them.
+                    /// The flags of each version. Bit 0 is set if the version is a tombstone (a delete). The other bits are
+                    /// reserved: they are zero, and a resolver must ignore them.
                     pub marks: _rt::Vec<u8>,
                     /// The hash of the value. A resolver may treat values with equal digests as equal.
                     pub digests: _rt::Vec<u64>,

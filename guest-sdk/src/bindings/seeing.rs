@@ -30,8 +30,8 @@ pub mod exports {
                 pub struct Config {
                     /// The options from the node's config file, as (name, value) pairs. `adapter.open` receives the same options.
                     pub options: _rt::Vec<(_rt::String, _rt::String)>,
-                    /// The secrets as (name, contents) pairs, read from the files that the node's config lists. Each secret has 32
-                    /// bytes.
+                    /// The adapter's secrets, such as encryption keys, as (name, contents) pairs. The node reads them from the
+                    /// files that its config lists. Each secret has 32 bytes.
                     pub secrets: _rt::Vec<(_rt::String, _rt::Vec<u8>)>,
                 }
                 impl ::core::fmt::Debug for Config {
@@ -45,7 +45,7 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The result of `start`.
+                /// The settings and the storage format that an adapter returns when the node starts it.
                 #[derive(Clone)]
                 pub struct Started {
                     /// Opaque bytes that the host passes to every `pack` and `unpack` call. The node never writes them to disk.
@@ -56,7 +56,7 @@ pub mod exports {
                     /// the same name. Adapters with the same format name must be able to read each other's values, whatever their
                     /// options.
                     pub form: _rt::String,
-                    /// The number of random bytes that `pack` needs for each row, at most 64.
+                    /// The number of random bytes that the adapter needs to encode each value, for example as a nonce. At most 64.
                     pub random_bytes: u32,
                 }
                 impl ::core::fmt::Debug for Started {
@@ -77,15 +77,15 @@ pub mod exports {
                 /// `i` ends at offset `ends[i]`. Each starts where the previous row ends.
                 #[derive(Clone)]
                 pub struct Rows {
-                    /// The names of the rows. A name is unique in the store: it consists of the table, the key and, for a split
-                    /// value, the part number. A row has the same name in `pack` and `unpack`.
+                    /// A name for each value in the batch, which is unique in the store. It consists of the table, the key and, if
+                    /// the host split a long value, the number of the piece. `pack` and `unpack` receive the same name for a value.
                     ///
-                    /// `names` and `name-ends` are empty unless the plan requests `keys-and-values`.
+                    /// `names` and `name-ends` are empty unless the adapter requested `keys-and-values`.
                     pub names: _rt::Vec<u8>,
                     pub name_ends: _rt::Vec<u32>,
                     pub values: _rt::Vec<u8>,
                     pub ends: _rt::Vec<u32>,
-                    /// For `pack`, `random-bytes` fresh random bytes per row, concatenated. Empty for `unpack`.
+                    /// New random bytes for encoding each value, concatenated: `random-bytes` bytes per value. Empty when decoding.
                     pub random: _rt::Vec<u8>,
                 }
                 impl ::core::fmt::Debug for Rows {
@@ -102,8 +102,8 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The result of `pack`: one row per input row, laid out as in `rows`. A packed row may be at most 1,024 bytes
-                /// longer than its input.
+                /// The encoded values that `pack` returns, one per input value, laid out as in `rows`. Encoding may add at most
+                /// 1,024 bytes to a value.
                 #[derive(Clone)]
                 pub struct Packed {
                     pub values: _rt::Vec<u8>,
@@ -120,19 +120,19 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The result of unpacking one row.
+                /// Whether the adapter could decode one stored value.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Outcome {
-                    /// The row holds the original value that was passed to `pack`.
+                    /// Decoding succeeded: the output is the original value that was passed to `pack`.
                     Whole,
-                    /// The input is corrupt, or was packed under a different row name. The output row is empty. The node restores
+                    /// The stored value is corrupt, or was encoded for another database key. The output is empty. The node restores
                     /// the record from other replicas.
                     Damaged,
-                    /// The input claims a different encryption key, or a format other than `started.form`. The output row is empty.
+                    /// The stored value names an encryption key or a format that this adapter does not use. The output is empty.
                     ///
-                    /// The node never opens a directory with a different format, so this also indicates corruption. The node
-                    /// restores the record as for `damaged`, but counts it separately.
+                    /// The node never opens a data directory of another format, so this also indicates corruption. The node
+                    /// restores the record from other replicas, and counts this case separately from `damaged`.
                     Foreign,
                 }
                 impl ::core::fmt::Debug for Outcome {
@@ -165,7 +165,7 @@ pub mod exports {
                         }
                     }
                 }
-                /// The result of `unpack`: one row and one outcome per input row, laid out as in `rows`.
+                /// The decoded values that `unpack` returns, laid out as in `rows`, and whether each value could be decoded.
                 #[derive(Clone)]
                 pub struct Unpacked {
                     pub values: _rt::Vec<u8>,

@@ -17,7 +17,7 @@ pub mod my_key_store {
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             use super::super::super::_rt;
             #[allow(unused_unsafe, clippy::all)]
-            /// Returns the key of the conflict, without its keyspace.
+            /// Returns the key whose conflicting versions are being resolved, without its keyspace.
             #[allow(async_fn_in_trait)]
             pub fn key() -> _rt::Vec<u8> {
                 unsafe {
@@ -160,7 +160,7 @@ pub mod exports {
                 #[doc(hidden)]
                 static __FORCE_SECTION_REF: fn() = super::super::super::super::__link_custom_section_describing_imports;
                 use super::super::super::super::_rt;
-                /// When the host runs the resolver.
+                /// Selects whether the resolver runs when replicas store a write or when a client reads.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Moment {
@@ -202,7 +202,7 @@ pub mod exports {
                     pub node: u64,
                     /// The coordinator's incarnation, which changes each time that node starts.
                     pub incarnation: u64,
-                    /// The sequence number of the write within the coordinator's incarnation.
+                    /// The sequence number of the write among all writes since its coordinator started.
                     pub counter: u64,
                     /// The timestamp of the write: 48 bits of Unix milliseconds, then a 16-bit counter.
                     pub written: u64,
@@ -210,7 +210,7 @@ pub mod exports {
                     pub size: u32,
                     /// True if the version is a delete.
                     pub tombstone: bool,
-                    /// The hash of the value.
+                    /// A hash of this version's value.
                     pub digest: u64,
                 }
                 impl ::core::fmt::Debug for Sibling {
@@ -232,9 +232,10 @@ pub mod exports {
                 /// The resolution of one conflict. Indexes refer to the list passed to `by-value`.
                 #[derive(Clone)]
                 pub enum Verdict {
-                    /// Keep only the version at this index.
+                    /// Resolves the conflict by keeping only the version at this index.
                     Keep(u32),
-                    /// Keep the versions at these indexes. The list must be non-empty and strictly ascending.
+                    /// Resolves the conflict by keeping the versions at these indexes. The list must be non-empty and strictly
+                    /// ascending.
                     KeepSome(_rt::Vec<u32>),
                     /// Keep all versions as siblings.
                     KeepAll,
@@ -439,8 +440,8 @@ pub mod exports {
                     }
                 }
                 pub trait Guest {
-                    /// Returns when the host should run the resolver. The host calls it when it loads the component. The result must be
-                    /// constant.
+                    /// Returns whether the resolver should run on writes or on reads. The host calls it when it loads the component.
+                    /// The result must be constant.
                     #[allow(async_fn_in_trait)]
                     fn when() -> Moment;
                     /// Resolves one conflict. `versions` is sorted by dot, and the `siblings` import provides the values.
@@ -448,8 +449,8 @@ pub mod exports {
                     /// If `by-metadata` can resolve these versions without their values, both functions must give the same result.
                     #[allow(async_fn_in_trait)]
                     fn by_value(versions: _rt::Vec<Sibling>) -> Verdict;
-                    /// Generates a typical value for the law checker. The same seed must give the same value. If the result is `none`,
-                    /// the checker generates a value itself.
+                    /// Generates a typical value for the property tests of `mks plugin check`. The same seed must give the same value.
+                    /// If the result is `none`, the tests generate a value themselves.
                     #[allow(async_fn_in_trait)]
                     fn sample(seed: u64) -> Option<_rt::Vec<u8>>;
                 }

@@ -18,7 +18,7 @@ pub mod my_key_store {
             /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone, Eq, PartialEq)]
             pub struct Info {
-                /// 1 to 64 characters from a-z, 0-9 and `-`.
+                /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
                 /// A human-readable version of at most 64 characters, such as `1.4.2`.
                 ///
@@ -111,15 +111,16 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The data that the host passes through the adapter.
+                /// Which stored data the node passes through the storage adapter plugin.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Sees {
-                    /// No data. The node accesses the engine directly.
+                    /// The adapter sees no stored data. The node accesses the storage engine directly.
                     None,
-                    /// The values of reads and writes.
+                    /// The adapter transforms each value that the node stores or loads, for example to encrypt it.
                     Values,
-                    /// The values of reads and writes, with their keys. The adapter can read the keys but not change them.
+                    /// The adapter transforms each value that the node stores or loads. It can also read the keys, but not change
+                    /// them.
                     KeysAndValues,
                 }
                 impl ::core::fmt::Debug for Sees {
@@ -150,7 +151,7 @@ pub mod exports {
                         }
                     }
                 }
-                /// The compression of blocks on disk.
+                /// The algorithm with which the storage engine compresses its blocks on disk.
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Compression {
@@ -244,7 +245,7 @@ pub mod exports {
                 pub struct BadValue {
                     pub name: _rt::String,
                     pub value: _rt::String,
-                    /// A description of the valid values, such as `a size between 1 MiB and 1 GiB`.
+                    /// Describes the values that a configuration option accepts, such as `a size between 1 MiB and 1 GiB`.
                     pub expected: _rt::String,
                 }
                 impl ::core::fmt::Debug for BadValue {
@@ -268,7 +269,7 @@ pub mod exports {
                     BadValue(BadValue),
                     /// The memory budget is too small. Holds the minimum budget in bytes.
                     BudgetTooSmall(u64),
-                    /// Any other reason, as a message for the operator.
+                    /// The adapter rejects its configuration for any other reason. Holds a message for the operator.
                     Other(_rt::String),
                 }
                 impl ::core::fmt::Debug for Refusal {
@@ -665,7 +666,8 @@ pub mod exports {
                     /// Returns the name, version and options of the adapter.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Description;
-                    /// Validates the configuration and returns the plan. The host calls it when the node starts.
+                    /// Validates the adapter's configuration, and returns which storage engine to open with which settings. The host
+                    /// calls it when the node starts.
                     #[allow(async_fn_in_trait)]
                     fn open(config: Config) -> Result<Plan, Refusal>;
                 }

@@ -18,7 +18,7 @@ pub mod my_key_store {
             /// The name and version of a plugin. They are shown to operators and used as a label in metrics.
             #[derive(Clone, PartialEq)]
             pub struct Info {
-                /// 1 to 64 characters from a-z, 0-9 and `-`.
+                /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`.
                 pub name: _rt::String,
                 /// A human-readable version of at most 64 characters, such as `1.4.2`.
                 ///
@@ -729,7 +729,7 @@ pub mod exports {
                             .finish()
                     }
                 }
-                /// The arguments of `open`.
+                /// The options and limits with which the node opens a storage engine.
                 #[derive(Clone, PartialEq)]
                 pub struct Config {
                     /// The options from the node's config file, as (name, value) pairs. Each name occurs at most once.
@@ -768,9 +768,10 @@ pub mod exports {
                     Full(_rt::String),
                     /// The files are corrupt: they do not contain the bytes that were written.
                     Damaged(_rt::String),
-                    /// Any other failure that left the store unchanged.
+                    /// The call to the storage engine failed for any other reason. The store is unchanged.
                     Refused(_rt::String),
-                    /// The state of the files is unknown. The host makes no further calls to this instance.
+                    /// The failure left the engine's files in an unknown state. The host makes no further calls to this plugin
+                    /// instance.
                     Broken(_rt::String),
                 }
                 impl ::core::fmt::Debug for Failure {
@@ -807,11 +808,11 @@ pub mod exports {
                 #[repr(u8)]
                 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
                 pub enum Kind {
-                    /// Sets the row's key to the row's value.
+                    /// Stores a value under a key.
                     Put,
-                    /// Deletes the row's key, if it exists.
+                    /// Deletes a key, if it exists.
                     Delete,
-                    /// Deletes all keys from the row's key (inclusive) to the row's value (exclusive).
+                    /// Deletes a range of keys. The change's key is the inclusive start, and its value is the exclusive end.
                     DeleteRange,
                 }
                 impl ::core::fmt::Debug for Kind {
@@ -899,8 +900,8 @@ pub mod exports {
                 pub struct Figures {
                     /// The number of keys in each table.
                     pub entries: _rt::Vec<u64>,
-                    /// Backpressure: how far `maintain` lags behind the writes. At 0 the node does not throttle writes, and at 1 it
-                    /// blocks them.
+                    /// Backpressure: how far background work, such as compaction, lags behind the writes. At 0 the node does not
+                    /// throttle writes, and at 1 it blocks them.
                     pub pressure: f32,
                 }
                 impl ::core::fmt::Debug for Figures {
@@ -2059,14 +2060,14 @@ pub mod exports {
                     /// `open`.
                     #[allow(async_fn_in_trait)]
                     fn describe() -> Description;
-                    /// Opens or creates the store. The host calls it once, before any of the functions below. It may take minutes,
-                    /// whereas other calls time out after seconds.
+                    /// Opens or creates the store. The host calls it once, before any read or write. It may take minutes, whereas other
+                    /// calls time out after seconds.
                     #[allow(async_fn_in_trait)]
                     fn open(config: Config) -> Result<(), Failure>;
                     /// Applies a batch atomically: all changes or none, even if the process or the machine crashes during the call.
                     #[allow(async_fn_in_trait)]
                     fn write(batch: Batch) -> Result<(), Failure>;
-                    /// Returns the value of a key in `view`, or the current value if `view` is `none`.
+                    /// Returns the value of a key in the snapshot `view`, or the current value if `view` is `none`.
                     #[allow(async_fn_in_trait)]
                     fn get(
                         view: Option<u32>,
@@ -2089,7 +2090,7 @@ pub mod exports {
                     /// Opens a view, which is a snapshot of all tables. Returns an id that differs from the ids of all open views.
                     #[allow(async_fn_in_trait)]
                     fn open_view() -> u32;
-                    /// Closes a view. The engine may then free the data that only this view used.
+                    /// Closes a snapshot (view). The engine may then free the data that only this snapshot used.
                     #[allow(async_fn_in_trait)]
                     fn close_view(view: u32) -> ();
                     /// Returns the engine's statistics. It should be cheap, because the host calls it after each batch.

@@ -8,8 +8,8 @@
 pub mod exports {
     pub mod my_key_store {
         pub mod datatype {
-            /// Optional interface for comparing large states without transferring them. Only the law checker calls it; nodes do
-            /// not.
+            /// Optional interface for comparing large CRDT states without transferring them. Only the property tests of `mks plugin
+            /// check` call it; nodes do not.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod crdt_delta {
                 #[used]
