@@ -148,8 +148,8 @@ mod wasm {
         }
     }
 
-    // SAFETY: every block is aligned and inside the arena's memory. Live blocks never overlap, because a region only
-    // advances until all allocations are freed.
+    // SAFETY: every block is aligned and inside the arena's memory. Live blocks never overlap, because this bump
+    // allocator starts over only after all blocks have been freed.
     unsafe impl GlobalAlloc for Arena {
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
             let state = self.state();

@@ -246,8 +246,8 @@ impl Page {
 
 /// A storage engine plugin. One instance serves one store, and the host makes one call at a time.
 pub trait StorageEngine: Sized + 'static {
-    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`. Engines with the same name open each other's files,
-    /// so an incompatible file format needs a new name.
+    /// The plugin's name: 1 to 64 characters from a-z, 0-9 and `-`. Engines with the same name open each other's files.
+    /// Choose a new name if you change the file format incompatibly.
     const NAME: &'static str;
     /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;

@@ -1,5 +1,5 @@
-//! Installs a panic hook that leaves the panic message in linear memory. The host scans the memory for the message
-//! after a trap, because a plugin has no stderr.
+//! Makes a plugin's panic message available to the host, although a plugin has no stderr. A panic hook leaves the
+//! message in the plugin's memory. After the trap, the host searches that memory for the message.
 
 use std::panic;
 

@@ -111,8 +111,8 @@ pub struct Row<'a> {
 pub enum Unreadable {
     /// The stored bytes are corrupt, or were encoded for a different table or key.
     Damaged,
-    /// The stored bytes name a different encryption key, or a format other than [`Started::form`]. The node treats them
-    /// as corrupt, but counts them separately from other corrupt values.
+    /// The value was stored with another encryption key, or in a format other than [`Started::form`]. The node treats
+    /// such a value as corrupt, but counts it separately.
     Foreign,
 }
 
@@ -200,8 +200,8 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Placeholder engine settings, which a value adapter must return. The node ignores them, because the next adapter in
-/// the chain selects the engine.
+/// Placeholder settings for the storage engine. The plugin interface requires a value adapter to return settings, but
+/// the node ignores them. The next adapter in the chain selects the engine.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,

@@ -145,8 +145,8 @@ impl<'a> Siblings<'a> {
 
     /// Returns the value of the version at the zero-based index `row`. The value of a tombstone is empty.
     ///
-    /// Each call copies the value from the host. In total, a resolver may read four times the combined size of the
-    /// values, plus 64 KiB.
+    /// Each call copies the value from the host, and counts against the resolver's read limit. The limit is four times
+    /// the combined size of the values, plus 64 KiB.
     ///
     /// # Panics
     /// If `row` is out of range.

@@ -249,7 +249,8 @@ fn to_u8(index: usize) -> u8 {
 struct Replicas<'a, D> {
     checker: &'a Checker<'a, D>,
     states: Vec<Option<Vec<u8>>>,
-    /// The state of each replica if only deltas were replicated. Deltas are merged in a different order than `states`.
+    /// The state that each replica would have if replicas exchanged deltas instead of full states. The deltas are
+    /// merged in a different order than the full states.
     deltas: Vec<Option<Vec<u8>>>,
     counter: u64,
     now: u64,

@@ -78,8 +78,8 @@ pub fn check_engine<E: Engine>(
     Ok(passed)
 }
 
-/// Shrinks a failing test case by removing ever shorter runs of steps, as long as it still violates the same property.
-/// Stops at the deadline.
+/// Shrinks a failing test case until the deadline. Tries to remove large groups of steps first, then smaller groups. A
+/// removal is kept only if the case still violates the same property.
 fn shrink<E: Engine>(
     open: &dyn Fn(&Disk) -> Result<E, String>,
     mut steps: Vec<Step>,
@@ -213,7 +213,7 @@ struct Harness<'a, E> {
     disk: Disk,
     /// `None` only while the engine is being reopened.
     engine: Option<E>,
-    /// The expected contents at the last sync, and after each later batch. A crash may leave any of these states.
+    /// The contents that the store may have after a crash: one copy for the last sync, and one for each later batch.
     states: Vec<Contents>,
     views: Vec<(u32, Contents)>,
 }

@@ -19,7 +19,7 @@ pub(crate) enum Step<W> {
     Write { at: u8, write: W },
     /// A replica sends its whole state to another replica.
     Send { from: u8, to: u8, delivery: Delivery },
-    /// An earlier message is delivered: as a duplicate, or late if it was lost. `message` is its index among all sends.
+    /// Delivers an earlier message, to simulate a duplicate or a delay. `message` is an index into all sent messages.
     Redeliver { message: u8, to: u8 },
 }
 

@@ -190,9 +190,10 @@ impl fmt::Display for Law {
 }
 
 impl Broken {
-    /// Runs a check, and ensures that the `seed` and `cases` of a counterexample reproduce it.
+    /// Runs a property check, and makes any failure reproducible. The returned counterexample has the random seed and
+    /// the number of test cases that repeat the failure.
     ///
-    /// `check` must start with new plugin instances on each call.
+    /// The function `check` must create new plugin instances on each call.
     ///
     /// # Errors
     /// The counterexample that `check` found.

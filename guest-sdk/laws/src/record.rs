@@ -57,8 +57,9 @@ pub enum Answer {
     AskByValue,
 }
 
-/// Builds the version that a node stores for a merged value. It has the latest timestamp of `versions`, and a dot
-/// derived from the value. If an input already has that value and timestamp, returns that input.
+/// Builds the version that a node stores after a resolver has merged `versions` into `value`. The result has the latest
+/// timestamp of `versions`, and a dot derived from `value`. If one of `versions` already has that value and timestamp,
+/// that version is returned instead.
 pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     let written = versions.iter().map(|version| version.written).max().unwrap_or(0);
     let is_it = |version: &&Version| !version.tombstone && version.value == value && version.written == written;
@@ -70,8 +71,8 @@ pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     })
 }
 
-/// A replica's record for one key. Each version is indexed by the dots of the writes that it represents. `seen` is the
-/// causal context: every dot that the replica has received.
+/// A replica's record for one key. A merged version represents several writes, so `versions` is keyed by sets of dots.
+/// `seen` is the causal context: every dot that the replica has received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Record {
     versions: BTreeMap<BTreeSet<Dot>, BTreeMap<Vec<u8>, Version>>,
@@ -95,8 +96,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record into this record, and drops superseded versions. A version is superseded if one
-    /// of the records has seen all its dots but does not store it.
+    /// Merges another replica's record into this record, and drops superseded versions. A version is superseded if
+    /// either record has seen all of the version's dots, but has dropped the version.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);

@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// The number of unrelated conflicts to generate and put before the tested conflict in one batched resolver call.
+/// Number of unrelated conflicts generated for the batching check. They precede the tested conflict in one resolver
+/// call.
 const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
@@ -34,8 +35,8 @@ pub trait Resolver {
     /// Returns true if the resolver reads values. If not, the checker may simulate a large value by its size alone.
     fn sees_values(&self) -> bool;
 
-    /// Returns true if conflicts are resolved on read. Replicas then store all siblings, so the checker does not test
-    /// that resolved values converge.
+    /// Returns true if conflicts are resolved on read. Replicas then store all siblings instead of a resolved value. So
+    /// the checker skips its convergence test.
     fn settles_at_read(&self) -> bool;
 
     /// Generates a typical value, or `None` to let the checker generate the value.
@@ -59,8 +60,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The batching check needs unrelated conflicts to fill a resolver call. They come from the seeds that follow
-        // this test case's seed, so that one seed reproduces the whole case.
+        // The batching check fills a resolver call with unrelated conflicts. Their random seeds are derived from this
+        // test case's seed, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -83,8 +84,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Self { resolver, writes: Cell::new(0) }
     }
 
-    /// Generates the writes and messages of the test case with this seed. Unless `sees_values` is set, a large value is
-    /// simulated by its `size` alone.
+    /// Generates the writes and messages of one test case from a random seed. `sees_values` says whether the resolver
+    /// reads values. If it is false, a large value is simulated: only the version's `size` field is large.
     pub(crate) fn generate(&self, seed: u64, sees_values: bool) -> History<Version> {
         let mut random = Random::new(seed);
         let mut counters = BTreeMap::new();
@@ -303,8 +304,8 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     }
     let bytes = u32::try_from(version.value.len()).unwrap_or(u32::MAX);
     if version.size > bytes {
-        // This version's `size` field simulates a value longer than its actual bytes. Shrink that field, and keep the
-        // bytes.
+        // This version only simulates a large value: its `size` field exceeds the value's real length. So shrink the
+        // `size` field instead of the value.
         let sizes = [bytes, version.size / 2, version.size - version.size / 8].map(|size| size.max(bytes));
         let smaller = sizes.into_iter().filter(|size| *size < version.size);
         return simpler.into_iter().chain(smaller.map(|size| Version { size, ..version.clone() })).collect();

@@ -49,7 +49,8 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// The value of [`Access::revision`] when this user was created, or when the user's logins were last invalidated.
+    /// Changes whenever the user's logins are invalidated. It is set to the current [`Access::revision`] at that time,
+    /// and when the user is created.
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -77,7 +78,8 @@ pub struct ApiToken {
     pub user: String,
     /// BLAKE3 hash of the token's secret.
     pub hash: [u8; 32],
-    /// If present, restricts the token to the rights that both these roles and its user have.
+    /// An optional limit on the API token's rights. The token then has a right only if its user has the right, and one
+    /// of these roles grants it too.
     pub roles: Option<BTreeSet<String>>,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
@@ -156,8 +158,8 @@ impl Rights<'_> {
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // `allows` expects a keyspace name, but also works for a grant's pattern. For example, a grant on `shop-*`
-        // matches the text `shop-eu-*`, and so covers that narrower pattern.
+        // Passing a pattern to `allows` as a keyspace name tests whether the whole pattern is covered. For example, a
+        // grant on `shop-*` matches the text `shop-eu-*`, and so covers that narrower pattern.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

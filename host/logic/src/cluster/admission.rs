@@ -12,18 +12,20 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// The boot ids (one per node start) stored in a data directory. They reveal if the directory is an outdated copy.
+/// Detects a data directory that is an outdated copy, which would bring back overwritten or deleted values.
 ///
-/// A node is admitted only if its directory has the boot id that the epoch log admitted last. The directory must also
-/// be as recent as the node's last report. An outdated copy would bring back overwritten or deleted values.
+/// Each start of a node has a boot id, and the data directory stores these ids. To be admitted, the directory must
+/// contain the boot id of the node's last admitted start. It must also be as recent as the node's last report to
+/// tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
-    /// The id of the latest node start (boot id) that the cluster admitted, according to this data directory.
+    /// The boot id of this node's last start that the cluster admitted, as recorded in the data directory.
     pub admitted: Option<u128>,
-    /// The epoch that was stored in the data directory when the node first restarted after its last admission.
+    /// Shows how recent the data directory is. This is the directory's epoch at the first restart after the node was
+    /// last admitted to the cluster.
     pub epoch: Epoch,
-    /// The ids of the node's starts since its last recorded admission, including the current start. If the list is
-    /// empty, the data directory is assumed to be up to date.
+    /// The boot id of each start since the node last recorded its admission to the cluster. Includes the current start.
+    /// An empty list means that the data directory is assumed to be up to date.
     pub since: Vec<u128>,
 }
 
@@ -31,7 +33,8 @@ impl BootIds {
     /// Whether the data directory is up to date, and not a restored copy.
     ///
     /// `boot_id` identifies the node's last admitted start. `drained` is the last epoch that the node reported to
-    /// tombstone GC. A node reports an epoch only two epochs later, so its directory must have reached `drained + 2`.
+    /// tombstone GC. A node can report epoch E only when it has reached epoch E + 2. So the directory must have reached
+    /// `drained + 2`.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds
@@ -124,7 +127,8 @@ impl State {
         let granted = member.incarnation;
         member.state = known.state;
         if !forming {
-            // Once the cluster is formed, only a `ChangeRequest` changes zone and weight. The node's config does not.
+            // Once the cluster is formed, a known member keeps its zone and weight, even if its config differs.
+            // Changing them takes a `ChangeRequest`.
             (member.zone, member.weight) = (core::mem::take(&mut known.zone), known.weight);
         }
         *known = member;

@@ -26,7 +26,7 @@ pub const REMOVED_MAX: usize = 65_536;
 /// A membership change that an operator requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ChangeRequest {
-    /// Gives a joining member its share of the data. Also cancels a leave that has not ended.
+    /// Accepts a joining member, so that it gets its share of the data. For a leaving member, cancels the departure.
     Accept { node: NodeId },
     /// Lets a member transfer its data to other nodes, and leave.
     Leave {
@@ -68,15 +68,16 @@ pub struct Change {
     pub next: Ring,
     /// The new N, R and W of the keyspaces whose replication settings are changing. Empty if the ring is changing.
     pub copies: BTreeMap<KeyspaceId, Copies>,
-    /// The owners that must still fetch each partition. Reads of an unlisted partition already go to its new owners.
+    /// For each moving partition, the owners that still have to fetch its data. If a partition is absent from this map,
+    /// reads already go to its new owners.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
-    /// Number of partitions that new owners had to fetch when the ring or replication change began.
+    /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
-    /// The epoch from which no more partitions switch to their new owners. An owner that has reached this epoch refuses
-    /// reads that were routed before the last switch.
+    /// The epoch at which the switch of reads to new owners was complete. From this epoch on, an owner refuses reads
+    /// that may still have been routed to the old owners.
     pub closing: Option<Epoch>,
-    /// Members that have reported applying the last switch of reads to new owners. Also includes the members that were
-    /// declared dead before this ring or replication change began.
+    /// The members that are known to have stopped serving reads as old owners. Each has reported that it applied the
+    /// switch to the new owners, or was already dead when this ring or replication change began.
     pub seen: BTreeSet<NodeId>,
 }
 
@@ -145,7 +146,8 @@ impl State {
         self.owners(partition, n).contains(&node) || next.contains(&node)
     }
 
-    /// The smallest N for which `node` owns `partition`, in the current or the next ring. `None` if there is no such N.
+    /// The smallest replication factor that makes `node` an owner of `partition`, in the current or the next ring.
+    /// `None` if neither ring lists the node for that partition.
     #[must_use]
     pub fn copies_at(&self, node: NodeId, partition: PartitionId) -> Option<u8> {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -159,10 +161,10 @@ impl State {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
-    /// Number of owners per partition (the width) in the next ring. It is the current width, or a larger requested N,
-    /// but at most the number of members that are up.
+    /// Number of owners per partition in the next ring. The current number is raised to the largest requested N, and
+    /// then capped at the number of members that are up.
     ///
-    /// The ring does not widen merely because the cluster grows, since that would move data of keyspaces with a small
+    /// Adding members does not raise this number by itself. Raising it would move data even for keyspaces with a small
     /// N.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
@@ -435,21 +437,23 @@ impl State {
 
     /// Removes the dead members that own no partition in the current or the next ring.
     ///
-    /// A leaving member is removed only on its own report, because it may still keep hints for unreachable owners.
+    /// A leaving member may still store hints for unreachable owners. So it is removed only when it reports that it is
+    /// done.
     fn remove_dead_members(&mut self) {
         let gone: Vec<NodeId> = self.dead().filter(|node| !self.owns_anything(*node)).collect();
         gone.into_iter().for_each(|node| self.remove(node));
     }
 
-    /// Advances the running ring or replication change to its next step (moving, closing, ended), if it is ready.
+    /// Advances the running ring or replication change if its current phase is complete. First, the new owners fetch
+    /// their partitions. Next, the old owners confirm the switch to the new owners. Then the change ends.
     pub(super) fn check_progress(&mut self) {
         let Some(change) = &mut self.change else { return };
         if change.closing.is_none() {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // A change of N, R or W keeps the ring, so even a leaving owner must fetch its partitions. Keep waiting
-                // for every owner that is not dead.
+                // Changing N, R or W leaves the ring as it is, so a leaving member is still an owner and must fetch its
+                // partitions. Stop waiting only for dead owners.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -457,14 +461,14 @@ impl State {
                 });
                 change.waits.retain(|_, gainers| !gainers.is_empty());
             }
-            // A new owner that is leaving or dead will never fetch its partitions. The ring change then ends early, and
-            // the partitions that have not been fetched keep their old owners.
+            // A new owner that is leaving or dead will never fetch its partitions. In that case, end the ring change
+            // early. Partitions that are still waiting for a transfer keep their old owners.
             let hopeless = change.copies.is_empty() && change.waits.values().flatten().any(|node| !up(node));
             if !change.waits.is_empty() && !hopeless {
                 return;
             }
-            // Owners accept requests that are at most one epoch old. Advance by two epochs, so that owners refuse reads
-            // that were routed before the last switch to new owners.
+            // Make owners refuse reads that may still have been routed to the old owners. That takes two epochs,
+            // because owners also accept requests from the previous epoch.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
@@ -476,8 +480,9 @@ impl State {
         }
     }
 
-    /// Whether the running ring or replication change can end safely. Old owners may serve reads until they apply the
-    /// switch to the new owners. Too few such owners must remain to form a read quorum (`docs/design/membership.md`).
+    /// Whether the running ring or replication change can end safely. An old owner may serve reads until it applies the
+    /// switch to the new owners. Ending is safe once fewer than R such owners remain, because they cannot form a read
+    /// quorum (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -488,9 +493,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // An old owner that was declared dead during the ring or replication change may still be serving reads.
-                // So it counts among the owners that have not applied the switch to new owners. If only dead owners are
-                // left in that group, trust the operator's declaration that they are dead.
+                // An old owner may still serve reads even though it was declared dead during this ring or replication
+                // change. So keep counting it as unconfirmed. But if all unconfirmed owners are declared dead, trust
+                // the operator and stop waiting.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

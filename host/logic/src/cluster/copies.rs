@@ -26,7 +26,8 @@ impl Keyspace {
 }
 
 impl State {
-    /// The N, R and W of a keyspace before and after the running change. Both are equal if no change affects it.
+    /// A keyspace's N, R and W before and after the running replication change. The two results are equal if the
+    /// keyspace's settings are not changing.
     #[must_use]
     pub fn copies(&self, id: KeyspaceId) -> Option<(Copies, Copies)> {
         let now = self.keyspaces.get(&id)?.copies();
@@ -132,11 +133,10 @@ impl State {
         }
     }
 
-    /// Cancels a running increase of a keyspace's R or W, if the newly requested quorums (`wanted`) are no larger than
-    /// the original quorums.
+    /// Cancels a running increase of a keyspace's R or W when the operator takes it back. That is the case if the new
+    /// request (`wanted`) is at or below the original R and W.
     ///
-    /// Cancelling need not wait for members that are down, because every read and write has met at least the original
-    /// quorums.
+    /// Every read and write has met at least the original quorums. So cancelling is safe even while members are down.
     fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -170,8 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// The requested N, R and W of each keyspace whose new N fits the current ring. Empty while a ring or replication
-    /// change is running, or a request for a new ring is waiting.
+    /// The requested N, R and W changes that can begin now, by keyspace. The ring must have at least N owners per
+    /// partition. Nothing can begin while another change is running, or while a request for a new ring is waiting.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
@@ -206,12 +206,12 @@ impl State {
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
         let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
-        // Owners accept requests that are at most one epoch old. Advance by two epochs, so that owners refuse requests
-        // that were routed with the old N, R and W alone.
+        // Make owners refuse requests from coordinators that know only the old N, R and W. That takes two epochs,
+        // because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Don't wait for members that are already dead to confirm the new N, R and W. Every node that applies this log
-        // entry ignores those members.
+        // Dead members need not confirm the new N, R and W. Any node that has applied this log entry already ignores
+        // them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);

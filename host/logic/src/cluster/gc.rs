@@ -17,11 +17,11 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of tombstone GC reports kept per member. GC advances only to the epoch of the slowest member, so it needs the
-/// older reports of faster members.
+/// Number of tombstone GC reports kept per member. GC uses the epoch that the slowest member has reported. For the
+/// faster members, it must look up their older reports for that epoch.
 const DRAINED_KEPT: usize = 4;
-/// Number of recent epochs whose candidate GC watermark is kept. An owner may still report that it is in sync up to one
-/// of these epochs.
+/// Number of recent candidate GC watermarks to keep. A candidate becomes a partition's watermark once all owners report
+/// being in sync up to its epoch, and such reports may arrive late.
 const CLOSINGS_KEPT: usize = 16;
 /// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
@@ -31,13 +31,13 @@ pub const CONFIRM_MAX: usize = 4_096;
 pub struct Watermark {
     /// The last epoch that the watermark covers.
     pub epoch: Epoch,
-    /// A hybrid logical clock value below the timestamps of all writes made after the watermark's epoch.
+    /// A lower bound for later writes: every write after the watermark's epoch has a higher timestamp than this.
     pub clock: Hlc,
 }
 
 impl Watermark {
-    /// Whether a tombstone with this epoch and timestamp is at or below the GC watermark. If so, all versions that the
-    /// tombstone hides are at or below the watermark too.
+    /// Whether the GC watermark covers a tombstone with this epoch and timestamp. The watermark then also covers every
+    /// version that the tombstone deletes.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -51,13 +51,13 @@ pub struct GcState {
     /// no write or hint pending.
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// The timestamp limit for tombstone GC at each epoch. Kept only for epochs that a partition's GC watermark has
-    /// reached or may still reach.
+    /// For each epoch, the highest timestamp of a tombstone that GC may collect. An entry is kept only while its epoch
+    /// is, or may become, the GC watermark of some partition.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
-    /// For each partition, the latest epoch up to which each owner has reported being in sync with the other owners.
-    /// Only epochs after the partition's GC watermark are kept.
+    /// Each owner's latest report to tombstone GC, by partition: the epoch up to which it is in sync with the other
+    /// owners. A report is dropped once the partition's GC watermark reaches that epoch.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
     /// The nodes that may store data of a partition without owning it.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
@@ -66,20 +66,21 @@ pub struct GcState {
 /// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Tombstone GC waits for these members to report that they have finished the writes and hints of one more epoch.
+    /// Tombstone GC is waiting for these members. Each must report a newer epoch up to which it has no write or hint
+    /// pending.
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// Tombstone GC waits for these old and new owners of a moved partition. Each must report that it has deleted the
-    /// data that it does not own.
+    /// A partition has moved, and tombstone GC is waiting for these nodes, which are its old and new owners. Each node
+    /// must report that it stores only data that it owns.
     Leftovers(Vec<NodeId>),
     /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The highest GC watermark that any partition can currently reach. No member has a write or hint pending up to the
-    /// watermark's epoch. Owners refuse late copies of writes up to that epoch.
+    /// The upper limit for the GC watermarks of all partitions. All members have finished their writes and hints up to
+    /// this limit's epoch. Owners refuse delayed writes from that epoch or earlier.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -98,7 +99,7 @@ impl State {
         self.gc.drained.get(&node).and_then(|reports| reports.last()).copied().unwrap_or_default()
     }
 
-    /// The latest epoch up to which an owner has reported that it has all records of a partition.
+    /// The epoch up to which the owner `node` has all records of the partition, according to its latest report.
     #[must_use]
     pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
         let ahead = self.gc.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
@@ -134,8 +135,9 @@ impl State {
         self.owners(partition, self.widest())
     }
 
-    /// Whether a running change alters the partition's list of owners, or the N, R or W of any keyspace. Reordering the
-    /// list counts too, because a keyspace that is created later uses the first N owners of the list.
+    /// Whether a running change affects the partition. A change of any keyspace's N, R or W affects all partitions. A
+    /// ring change affects the partition if its owners or their order change. The order matters because a future
+    /// keyspace would use the first N owners.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -164,8 +166,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The living members that block tombstone GC. They have not reported that they finished the writes and hints of
-    /// the next epoch to collect.
+    /// The living members that tombstone GC is waiting for. Each must report a newer epoch up to which it has no write
+    /// or hint pending.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -174,8 +176,8 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // Refuse a tombstone GC report from before a restart. The report promises a lower bound for the node's future
-        // timestamps, and the restarted node may not respect that bound.
+        // Refuse a tombstone GC report that the node made before it restarted. The report promises that the node's
+        // future timestamps exceed a given value. The restarted node might break that promise.
         if member.state == MemberState::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -259,8 +261,8 @@ impl State {
         Ok(())
     }
 
-    /// Suspends tombstone GC for the partitions that begin to move. Discards their owners' reports of being in sync,
-    /// and marks their old and new owners as possibly storing data that they don't own.
+    /// Suspends tombstone GC for the partitions that begin to move. The owners must report again that they are in sync.
+    /// All old and new owners must also report that they store only data that they own.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
             let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -270,8 +272,8 @@ impl State {
         }
     }
 
-    /// Finds the latest epoch up to which no living member has a write or hint pending, and closes it to late writes.
-    /// Runs after every log entry.
+    /// Advances the epoch up to which owners refuse delayed writes, as tombstone GC requires. Picks the latest epoch up
+    /// to which all living members have finished their writes and hints. Runs after every log entry.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -281,8 +283,8 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Compute a lower bound for all timestamps assigned after `epoch`. Ignore members' reports on later epochs,
-        // because the clocks in those reports may exceed such timestamps.
+        // Compute a lower bound for all timestamps assigned after `epoch`. Use only members' reports up to `epoch`. The
+        // clock in a later report may be too high to be such a bound.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

@@ -31,9 +31,9 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// Number of members, in addition to the gossip fanout, that probe a silent member indirectly. They cost nothing while
-/// direct probes are answered. Under packet loss, each extra prober makes a false suspicion five times rarer. Every
-/// suspicion is gossiped to all members, so rare suspicions keep the cost per node from growing with the cluster.
+/// When a direct probe times out, `fanout + EXTRA_PROBERS` members probe the target indirectly. This costs nothing
+/// while direct probes succeed. Under packet loss, each extra prober makes a false suspicion five times rarer. That
+/// matters in large clusters, because every suspicion is gossiped to all members.
 const EXTRA_PROBERS: usize = 2;
 
 /// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
@@ -54,7 +54,7 @@ pub struct GossipSettings {
     pub gossip_period_ms: u64,
     /// Interval between attempts to contact members that seem dead, in milliseconds.
     pub announce_period_ms: u64,
-    /// Number of members that each gossip round goes to. The number of indirect probers is two higher.
+    /// Number of members that a node sends to in each gossip round. An indirect probe uses `fanout + 2` members.
     pub fanout: u8,
 }
 
@@ -99,8 +99,8 @@ impl GossipSettings {
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
-            // This module sends the periodic announce messages itself. The foca crate would stop sending them when no
-            // member seems alive, which is when they are needed.
+            // Turn off the SWIM library's periodic announce messages, because this module sends its own. The library
+            // would stop announcing when all members seem dead, which is exactly when announcing is needed.
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(gossip),
@@ -172,7 +172,7 @@ pub struct Membership {
     announce_us: u64,
     /// If a timer is overdue by more than this many microseconds, this process counts as having been paused.
     pause_min_us: u64,
-    /// Total time that this process was paused. It does not count towards the timeouts of other members.
+    /// Total time that this process was paused. The failure detector excludes this time when it measures timeouts.
     paused_us: u64,
     scratch: Vec<u8>,
 }
@@ -365,7 +365,8 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// The highest rejoin counter (`renewal`) that a datagram attributes to this node's current incarnation.
+    /// The highest rejoin counter (`renewal`) that the datagram contains for this node. Counters of this node's other
+    /// incarnations are ignored.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -376,8 +377,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Raises this node's rejoin counter above a false value that another member has gossiped. The highest counter
-    /// wins, so other members would otherwise ignore this node's own messages.
+    /// Raises this node's rejoin counter above `renewal`, a false value that another member has gossiped. Members trust
+    /// the highest counter that they have seen. They would ignore this node's messages while its counter is lower.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -401,8 +402,8 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// A member's identity as this node last saw it in gossip. If a message is addressed to an identity with a wrong
-    /// rejoin counter, the member can correct the counter.
+    /// The identity under which to address a member: the last identity that this node saw in gossip. Its rejoin counter
+    /// may be wrong, but the member can correct that when it receives the message.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -425,10 +426,10 @@ impl Membership {
         self.drive(now, out, |swim, runtime| swim.apply_many(core::iter::empty(), false, &mut *runtime));
     }
 
-    /// The monotonic time without the periods in which this process was paused.
+    /// The failure detector's clock: monotonic time, minus the time that this process was paused.
     ///
-    /// After a pause, the acks of other members are still unread in the socket. By the real clock, all pending probes
-    /// would time out.
+    /// Right after a pause, the acks of other members are still unread in the socket. If the pause counted, all pending
+    /// probes would time out.
     fn running_time(&mut self, now: Now) -> MonoUs {
         let seen = now.mono_us.saturating_sub(self.paused_us);
         match self.timers.next() {

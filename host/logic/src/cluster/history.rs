@@ -25,7 +25,7 @@ pub struct Event {
     pub at_ms: u64,
     /// The author of the request. Empty if unknown.
     pub who: String,
-    /// Human-readable description. It is part of the replicated state, so all releases must produce the same text.
+    /// Human-readable description of the event. The text is replicated state, so it must be identical in all releases.
     pub what: String,
     /// Number of consecutive equal events, such as periodic epoch advances, that are collapsed into this event.
     pub times: u32,
@@ -120,8 +120,8 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Counts the periodic epoch advances after `epoch`, as a measure of elapsed time. Epochs that were already evicted
-    /// from the history all count as periodic.
+    /// Estimates the time since `epoch` by counting the periodic epoch advances since then. If the history no longer
+    /// reaches back to `epoch`, each missing epoch counts as one periodic advance.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -133,11 +133,12 @@ impl State {
     /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // The history records a node's departure one epoch after the epoch stored in `removed`. For a dead node, this
-        // search may find the event after the departure instead.
+        // Find the history event for the node's departure. Its epoch is one higher than the epoch in `removed`. For a
+        // dead node, the search may find the following event instead.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
-        // If the event of the node's departure was evicted, the oldest remaining event still gives an upper bound.
+        // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is
+        // an upper bound for the departure time.
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 

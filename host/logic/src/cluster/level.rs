@@ -1,7 +1,8 @@
 //! The cluster's feature level, which gates new formats during a rolling upgrade.
 //!
-//! A release may add entries, rules for applying them, and stored formats that older releases can't read. Nodes use
-//! them only when every member supports them. The level records this as a number in the epoch log that only rises.
+//! A release may add log entries, rules or stored formats that older releases don't understand. Each such feature
+//! requires a minimum level. The epoch log raises the cluster's level only when every member supports the new level.
+//! The level never decreases.
 
 use super::{Applied, Entry, Member, MemberState, Refusal, State};
 use crate::model::id::NodeId;
@@ -24,8 +25,8 @@ pub const HELD_NAMES_LEVEL: u32 = 3;
 /// From this feature level on, the cluster can have users, and peers prove the cluster key by challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
-/// From this feature level on, a starting node can take over the address of another member. The leader first checks
-/// that the other member no longer answers there. That member then has no addresses until it rejoins.
+/// From this feature level on, a starting node can take over another member's address. The leader first checks that the
+/// previous holder no longer answers at that address. The previous holder loses all its addresses until it rejoins.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
 /// From this feature level on, keyspaces can be dropped.
@@ -34,8 +35,8 @@ pub const DROP_LEVEL: u32 = 1;
 /// From this feature level on, the first quarantine of a plugin that failed too often is temporary.
 pub const PAUSE_LEVEL: u32 = 1;
 
-/// From this feature level on, a node serves paged range reads and scans ([`crate::protocol::page`]), watches and
-/// session tokens for other nodes.
+/// From this feature level on, nodes serve these features for each other: paged range reads and scans
+/// ([`crate::protocol::page`]), watches, and session tokens.
 pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
@@ -45,11 +46,10 @@ impl State {
         living.map(|(node, member)| (*node, member))
     }
 
-    /// The log entry that raises the cluster's feature level, if all members support a higher one. The leader proposes
-    /// it.
+    /// The log entry with which the leader raises the cluster's feature level, if all members support a higher level.
     ///
-    /// `supports` returns the highest level that a process supports, given its node id and boot id, or `None` if the
-    /// process did not answer.
+    /// `supports` takes a member's node id and boot id. It returns the member's highest supported level, or `None` if
+    /// the member did not answer.
     #[must_use]
     pub fn level_entry(&self, supports: impl Fn(NodeId, u128) -> Option<u32>) -> Option<Entry> {
         // Don't raise the feature level until all expected members have joined. A missing member may run an older

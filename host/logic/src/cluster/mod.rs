@@ -92,8 +92,8 @@ pub struct State {
     pub changes: u64,
     /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
     pub requested_changes: u64,
-    /// Number of requests for a new ring ([`Self::requested_changes`]) that the latest computed ring takes into
-    /// account.
+    /// The value of the counter [`Self::requested_changes`] when the latest ring was computed. Later requests need
+    /// another ring.
     pub planned_changes: u64,
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
@@ -111,15 +111,17 @@ pub struct State {
     pub plugins: BTreeMap<ResolverHash, Plugin>,
     /// Progress of tombstone GC.
     pub gc: GcState,
-    /// The resolver on trial in each keyspace. It sees the conflicts, but its results are not used: [`Self::shadowed`].
+    /// For each keyspace, a resolver that runs in shadow mode ([`Self::shadowed`]). It is called on the keyspace's
+    /// conflicts as a trial, and its results are not applied.
     pub shadows: BTreeMap<KeyspaceId, ResolverHash>,
-    /// Requested N, R and W of the keyspaces that have not yet begun the transition to these settings.
+    /// Queued replication changes: for each keyspace, the requested N, R and W. These changes have not begun yet.
     pub wanted: BTreeMap<KeyspaceId, Copies>,
-    // Later releases add fields here, at the end, and never to the nested types. A field that is missing in the stored
-    // bytes is decoded as zero.
-    /// The feature level that all members support, up to [`LEVEL`]. Each new entry, rule or format requires a level.
+    // Add new fields only at the end of this struct, and never to the nested types. When older stored bytes lack a
+    // field, it is decoded as zero.
+    /// The feature level that all members support, at most [`LEVEL`]. It determines which log entries, rules and
+    /// formats nodes may use.
     pub level: u32,
-    /// Plugins that have used up their one temporary quarantine, each with the epoch in which it began.
+    /// The epoch in which each plugin's temporary quarantine began. A plugin gets only one temporary quarantine.
     pub pauses: BTreeMap<ResolverHash, Epoch>,
     /// Users and their rights.
     pub access: Access,
@@ -179,18 +181,18 @@ pub enum Entry {
     /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
     /// it.
     Begin {
-        /// Number of requests for a new ring ([`State::requested_changes`]) that this ring takes into account.
+        /// The value of the counter [`State::requested_changes`] when the leader computed this ring.
         requested_changes: u64,
         ring: Ring,
     },
     /// A new owner has fetched these partitions. Reads of a partition switch over when all its new owners have it.
     Hold {
-        /// The sequence number ([`Change::id`]) of the ring or replication change that moves the partitions.
+        /// The ring or replication change that this report belongs to ([`Change::id`]).
         change: u64,
         node: NodeId,
         partitions: Vec<PartitionId>,
     },
-    /// A member reports that it has applied the log entry that switched the last moving partition to its new owners.
+    /// A member confirms that it has applied the switch of reads to the new owners, for all moving partitions.
     Seen {
         /// The [`Change::id`] of the ring or replication change that the member reports on.
         change: u64,
@@ -241,19 +243,19 @@ pub enum Entry {
         node: NodeId,
         /// The incarnation of the reporting node. A report from before a restart is refused.
         incarnation: Incarnation,
-        /// The last epoch up to which the member has no write or hint pending. Also has a lower bound for the
-        /// timestamps that the member uses in later epochs.
+        /// The member has finished all writes and hints up to this watermark's epoch. The watermark's clock is a lower
+        /// bound for the member's timestamps in later epochs.
         watermark: Watermark,
     },
-    /// An owner reports to tombstone GC that these partitions are in sync up to the epoch `closed`. The owner has every
-    /// record that the other owners had when that epoch stopped accepting writes.
+    /// An owner reports to tombstone GC that it is in sync with the other owners of these partitions. It has all their
+    /// records up to the epoch `closed`.
     Confirm {
         node: NodeId,
-        /// The epoch up to which the partitions are in sync. This epoch had stopped accepting writes before the owner
-        /// compared its data with the other owners.
+        /// The epoch up to which the partitions are in sync. Writes from this epoch were already being refused when the
+        /// owner compared its data with the other owners.
         closed: Epoch,
-        /// Number of ring or replication changes ([`State::changes`]) when the owner compared its data with the other
-        /// owners. The report is refused if another change has begun since.
+        /// The counter of ring and replication changes ([`State::changes`]) at the time of the owner's data comparison.
+        /// If the counter has risen since, this report is outdated and is refused.
         changes: u64,
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
@@ -261,8 +263,8 @@ pub enum Entry {
     /// A node has deleted its data of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// Number of ring or replication changes ([`State::changes`]) when the node checked its disk for data that it
-        /// does not own. The report is refused if another change has begun since.
+        /// The counter of ring and replication changes ([`State::changes`]) at the time of the node's scan for leftover
+        /// data. If the counter has risen since, this report is outdated and is refused.
         changes: u64,
     },
     /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
@@ -286,9 +288,9 @@ pub enum Entry {
         /// The epoch of the operator's dry run. The entry is refused if the epoch has changed since.
         seen: Epoch,
     },
-    // Later releases add entries here, at the end, and propose them only once the cluster has the required level.
-    /// Raises the cluster's feature level. Refused if a member has joined or restarted since the leader checked which
-    /// level each member supports.
+    // Add new variants only at the end of this enum. Propose a new entry only once the feature level allows it.
+    /// Raises the cluster's feature level. The leader first asks each member which level it supports. The entry is
+    /// refused if a member has joined or restarted since then.
     Level {
         level: u32,
         /// The members that support the new feature level, each with the id of its current start (boot id).
@@ -318,11 +320,13 @@ pub enum Entry {
     },
     /// Changes users, roles or tokens. Requires [`ACCESS_LEVEL`].
     Access {
-        /// The credential of the change's author. It must still have the right `users` when the entry is applied.
+        /// The credential of the change's author. When the entry is applied, the author must still be allowed to manage
+        /// users.
         author: Credential,
         change: Box<AccessChange>,
     },
-    /// A member has durably applied all drops of keyspaces up to an epoch. From [`HELD_NAMES_LEVEL`] on.
+    /// A member reports that it has durably applied all keyspace drops up to an epoch. This entry requires the feature
+    /// level [`HELD_NAMES_LEVEL`].
     DropsApplied {
         node: NodeId,
         /// The epoch of the latest keyspace drop that the member has applied.

@@ -60,18 +60,20 @@ impl Copies {
         self.r + self.w > self.n
     }
 
-    /// Whether nodes can switch to the replication settings `then` without coordination. That requires the same N, and
-    /// no larger R or W.
+    /// Whether nodes can switch to the replication settings `then` without coordination. N must stay the same, and R
+    /// and W may only stay or decrease.
     ///
-    /// A larger W needs coordination, because earlier writes may be on fewer owners. A larger R needs coordination,
-    /// because a lagging node still reads with the old R. If W were lowered next, that node would miss writes.
+    /// Raising W needs coordination, because earlier writes may be on fewer than W owners. Raising R needs
+    /// coordination, because a lagging node still reads with the old R. That node would miss writes if W were lowered
+    /// next.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
     }
 }
 
-/// The `host:port` addresses of a member. If another node takes one over, all are empty until this member rejoins.
+/// The `host:port` addresses of a member. If another node takes over any of them, the member loses all its addresses
+/// until it rejoins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
     /// The address of the gRPC service for clients.
@@ -123,7 +125,7 @@ pub struct Keyspace {
     pub causal: bool,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
-    /// The kind of resolver. Whether the keyspace has a data type, and which one, is fixed at creation.
+    /// The kind of the keyspace's resolver. A keyspace cannot gain, lose or change a data type after its creation.
     pub role: Role,
 }
 
@@ -147,8 +149,8 @@ impl Keyspace {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether values may have a lifetime (TTL). A resolver other than `lww` could let an expired value win over a
-    /// later write, and so hide that write too.
+    /// Whether the keyspace allows a TTL on values. With a resolver other than last-write-wins, an expired value could
+    /// win a conflict against a later write. That write would then disappear too.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
         self.purges() || self.causal && !self.typed()
@@ -186,8 +188,8 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        // Data types can't have a TTL. A value could expire on one owner, and then reappear through a CRDT state that
-        // was derived from that value.
+        // A keyspace with a data type (CRDT) can't have a TTL. After a value has expired on one owner, merging a state
+        // derived from that value would bring it back.
         if self.typed() && (!self.causal || ttl_ms != 0) {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }

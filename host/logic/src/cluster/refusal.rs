@@ -18,7 +18,7 @@ pub enum Refusal {
         "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
     )]
     IdTaken { node: NodeId },
-    /// A newer process has opened the same data directory, so the process that asks for admission must stop.
+    /// The process that requested admission must stop, because a newer process has opened its data directory.
     #[error("another process has opened the data directory of {node} since, so this process must stop")]
     Superseded { node: NodeId },
     /// The node left the cluster.

@@ -44,8 +44,8 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use share::Layout;
 
-/// Maximum number of owners per partition. With majority quorums, five owners tolerate two failures, and more copies in
-/// one cluster are unusual. A sixth owner would enlarge the ring that every node stores by a fifth.
+/// Maximum number of owners per partition. With majority quorums, five owners tolerate two failures. More copies in one
+/// cluster are unusual. Every node stores the ring, and a sixth owner would make the ring 20% larger.
 pub const RING_WIDTH_MAX: u8 = 5;
 
 /// A ring has at most 2^14 partitions. Each of 1,000 nodes then owns about 80 of them, and the ring stays under 1 MiB.
@@ -148,8 +148,8 @@ impl Ring {
         Self::solve_near(partition_bits, width, members, previous, &BTreeMap::new())
     }
 
-    /// Like [`Ring::solve`], but prefers to give a partition to its former owners, listed in `leftovers`. They may
-    /// still have its data, and so need not fetch all of it.
+    /// Like [`Ring::solve`], but prefers to give each partition to its former owners, which `leftovers` lists. A former
+    /// owner may still have the partition's data, so less data has to be transferred.
     ///
     /// # Errors
     /// [`RingError`] if the arguments are inconsistent or exceed a limit.
@@ -236,8 +236,9 @@ impl Ring {
         self.iter().filter(|(_, owners)| owners.iter().take(usize::from(n)).any(|&owner| owner == node)).count()
     }
 
-    /// Combines two rings: partitions for which `stays` is true keep their owners, and the others take those of `next`.
-    /// If the rings differ in owners per partition, the result has the smaller number.
+    /// Combines this ring with the ring `next`. A partition keeps its current owners if `stays` returns true for it.
+    /// Otherwise it gets its owners from `next`. The number of owners per partition is the smaller of the two rings'
+    /// numbers.
     #[must_use]
     pub fn blend(&self, next: &Self, stays: impl Fn(PartitionId) -> bool) -> Self {
         let width = self.width.min(next.width);

@@ -1,4 +1,5 @@
-//! Changes to users, roles and tokens. Each change is a delta, so a concurrent change never undoes a revocation.
+//! Changes to users, roles and tokens. A change lists only what to add, remove or modify. So it cannot accidentally
+//! restore a right that a concurrent change has revoked.
 
 use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;

@@ -1,7 +1,7 @@
-//! The wire format of gossip datagrams. It uses varints, so that a whole member list with typical ids fits one
-//! datagram.
+//! The wire format of gossip datagrams. Varints keep a whole member list small enough for one datagram, given typical
+//! node ids.
 //!
-//! The version byte of the signed envelope around a datagram is also the version of this format.
+//! The format has no version field of its own. It uses the version byte of the signed envelope around each datagram.
 
 use crate::model::id::{Incarnation, NodeId};
 use alloc::vec::Vec;
@@ -149,8 +149,8 @@ struct Item {
 }
 
 impl Item {
-    /// The size limit of an encoded item. The longest item is a header: three identities of at most 25 bytes each, and
-    /// a few small fields.
+    /// Maximum size of one encoded datagram header or member update. A header is the longer of the two. It has three
+    /// member identities of at most 25 bytes each, and a few small fields.
     const BYTES_MAX: usize = 96;
 
     const fn new() -> Self {

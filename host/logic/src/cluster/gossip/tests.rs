@@ -134,8 +134,8 @@ impl Net {
             let wake = self.running().into_iter().filter_map(|id| Some((self.nodes[&id].next_wake()?, id))).min();
             let paused = &self.paused;
             let arrives = self.wire.iter().find(|(_, (_, _, to, _))| !paused.contains(to)).map(|(key, _)| *key);
-            // A node that was paused fires its overdue timers before it reads queued datagrams, which is the harder
-            // case.
+            // After a pause, let a node fire its overdue timers before it reads queued datagrams. This order is the
+            // harder one for the failure detector.
             let wakes_first =
                 |(at, _): &(MonoUs, NodeId)| *at <= self.now || arrives.is_none_or(|(then, _)| *at <= then);
             if let Some((at, id)) = wake.filter(wakes_first).filter(|(at, _)| *at <= end) {

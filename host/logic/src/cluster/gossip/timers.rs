@@ -55,10 +55,11 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Schedules a gossip timer for the time `at`, and replaces any pending timer of the same kind. The SWIM library
-    /// sets a timer again only when the pending one is obsolete.
+    /// Schedules a gossip timer for the time `at`. It replaces any pending timer of the same kind, which the SWIM
+    /// library no longer needs.
     ///
-    /// An identical timer keeps its earlier deadline. Otherwise each failed probe would extend a member's suspicion.
+    /// Exception: if an identical timer is pending, the earlier deadline applies. Otherwise each failed probe would
+    /// postpone the time at which a suspected member is declared down.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {

@@ -41,8 +41,8 @@ pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> 
     out
 }
 
-/// Reorders each partition's owners so that the first N owners are as balanced across nodes as possible, for every N.
-/// With a previous ring, few partitions change their order.
+/// Reorders each partition's owners to balance the load for every replication factor N. A keyspace uses the first N
+/// owners of each list. If there is a previous ring, most partitions keep their order.
 pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32]) {
     let width = layout.width;
     let mut column = vec![0u64; layout.nodes.len() * width];
@@ -57,13 +57,13 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// The state for spreading one position of the partitions' owner lists (such as the third owner) fairly over the nodes.
-/// Owners at later positions are final. Owners at earlier positions can still be swapped.
+/// Gives each node its fair share of one position in the partitions' owner lists, such as the third owner. Later
+/// positions are already final. Only owners at earlier positions can be swapped in.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
-    /// For each node, the partitions whose owner list has that node at the position being balanced.
+    /// For each node, the partitions in which that node is the owner at index `position` of the owner list.
     held: Vec<Vec<u32>>,
     quotas: Vec<u64>,
 }
@@ -82,16 +82,16 @@ impl<'a> Column<'a> {
         self.held[node as usize].len() as u64
     }
 
-    /// Spreads one position of the owner lists fairly over the nodes. Swaps owners along shortest augmenting paths,
-    /// from nodes above their quota for this position to nodes below their quota.
+    /// Gives each node its fair share (quota) of one position in the owner lists, such as the third owner. Nodes above
+    /// their quota hand the position to nodes below their quota, through the shortest chains of swaps.
     fn balance(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
             while self.load(node) > self.quotas[node as usize] && self.augment(node) {}
         }
     }
 
-    /// Moves the node `start` out of the list position being balanced, in one partition. Uses a chain of owner swaps
-    /// that ends at a node below its quota. Returns `false` if there is no such chain.
+    /// Reduces by one the number of partitions in which the node `start` is the owner at index `position`. A chain of
+    /// owner swaps passes the surplus to a node below its quota. Returns `false` if there is no such chain.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -119,8 +119,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The owners of partition `p` that may swap into the list position being balanced. Such an owner must come earlier
-    /// in the partition's owner list. The swap must keep the first N owners spread over zones, for every N.
+    /// The owners of partition `p` that can swap places with the owner at index `position` of its owner list. Only
+    /// owners at lower indexes qualify. For every N, the first N owners must stay spread over zones after the swap.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];

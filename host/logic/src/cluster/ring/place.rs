@@ -11,8 +11,8 @@ use core::cmp::Reverse;
 /// Marks a position in a partition's owner list (a slot) that has no owner yet.
 pub(super) const OPEN: u32 = u32::MAX;
 
-/// Maximum number of placement checks for one ring, which take a few seconds. Beyond this limit, the search for
-/// augmenting paths gives up. The ring is then assigned from scratch, which is valid but moves more data.
+/// Limits the work of rebalancing one ring to a few seconds. It counts the checks of whether a node can take a
+/// partition. At the limit, the ring is assigned from scratch instead, which is valid but moves more data.
 const PATH_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.
@@ -25,8 +25,8 @@ pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftov
 
 /// Assigns all partitions from scratch.
 ///
-/// Invariant: no zone or node needs more partitions for its quota than remain to be assigned. A zone or node that needs
-/// all remaining partitions is chosen first, so the greedy choice never gets stuck.
+/// The greedy choice never gets stuck, because of this invariant: enough partitions remain to fill the quota of each
+/// zone and node. To keep the invariant, a zone or node that needs all remaining partitions is chosen first.
 fn assign_fresh(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
@@ -93,7 +93,7 @@ fn first<T: Ord>(items: &mut [T], count: usize) {
     items[..count].sort_unstable();
 }
 
-/// Rebalances the previous ring with as few moves as possible. `None` if it fails to give each node its fair share.
+/// Rebalances the previous ring with as few moves as possible. Returns `None` if no fair assignment was found.
 fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
     let mut state = Rebalance::new(layout, previous, leftovers);
     state.fill_open();
@@ -113,7 +113,8 @@ fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<
     })
 }
 
-/// The working state while a ring is rebalanced. Partitions may still lack owners, and nodes may be off their quota.
+/// The working state while a ring is rebalanced. Partitions may still lack owners, and nodes may own more or fewer
+/// partitions than their quota.
 struct Rebalance<'a> {
     layout: &'a Layout,
     spread: Spread,
@@ -123,11 +124,12 @@ struct Rebalance<'a> {
     before: Vec<u32>,
     /// Former owners that may still have a partition's data, as (partition, node).
     leftovers: BTreeSet<(usize, u32)>,
-    /// For each node, the partition copies that it owns, as indices into the concatenated owner lists.
+    /// The partitions that each node owns. Each element is an index into `table`, the concatenated owner lists.
     held: Vec<Vec<u32>>,
     /// The number of partitions that each node should own.
     quotas: Vec<u64>,
-    /// How often each node is at each position of the owner lists, indexed by `node * width + position`.
+    /// Counts in how many partitions each node is the first owner, the second owner, and so on. Indexed by `node *
+    /// width + position`.
     column: Vec<u64>,
     column_quotas: Vec<u64>,
     /// Nodes that own fewer partitions than they should.
@@ -218,8 +220,8 @@ impl<'a> Rebalance<'a> {
         open > needed
     }
 
-    /// Whether a partition's first N owners stay spread over zones, for every N, if `node` takes the position `slot`.
-    /// The owner list then needs no reordering.
+    /// Whether `node` can fill the entry `slot` of a partition's owner list without a reordering of the list. For every
+    /// N, the first N owners must stay spread over zones.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -228,8 +230,8 @@ impl<'a> Rebalance<'a> {
         (0..row.len()).is_sorted_by_key(|i| self.layout.rank(&row, i))
     }
 
-    /// Picks a new owner for the partition copy `slot` among the nodes below their quota. Prefers a node that already
-    /// has the data, and then the node with the largest unfilled fraction of its quota.
+    /// Picks a node to fill the entry `slot` of a partition's owner list. Only nodes below their quota qualify. A node
+    /// that already has the data is preferred. Otherwise the node that is furthest below its quota, in percent, wins.
     fn taker(&mut self, slot: u32, by_column: bool) -> Option<u32> {
         let width = self.layout.width;
         let (p, position) = (slot as usize / width, slot as usize % width);
@@ -246,8 +248,9 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Assigns each partition copy that has no owner to a node below its quota. Each position in the owner lists (first
-    /// owner, second owner, ...) is balanced too: nodes that hold the copy's position too rarely are tried first.
+    /// Fills the vacant entries of the partitions' owner lists with nodes that are below their quota. The first pass
+    /// also balances list positions. For example, a vacant second place goes to a node that is too rarely a second
+    /// owner.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -270,7 +273,8 @@ impl<'a> Rebalance<'a> {
                 continue;
             }
             let mut slots = self.held[node as usize].clone();
-            // Give away first the partitions whose data is still on an underloaded node, which saves a transfer.
+            // An underloaded node may still have the data of partitions that it once owned. Move those partitions
+            // first, to save transfers.
             let is_new = |slot: u32| {
                 let partition = slot as usize / width;
                 !self.under.iter().any(|&under| self.leftovers.contains(&(partition, under)))
@@ -291,8 +295,8 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Completes the rebalancing with chains of moves (augmenting paths). Returns whether every partition has all its
-    /// owners and every node meets its quota.
+    /// Completes the rebalancing with chains of partition moves (augmenting paths). Returns true on success: each
+    /// partition has all its owners, and each node meets its quota.
     fn augment_all(&mut self) -> bool {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         loop {
@@ -307,12 +311,12 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Finds and applies the cheapest chain of partition moves (an augmenting path). `None` if there is no path, or the
-    /// search exceeded its limit.
+    /// Finds and applies the cheapest chain of partition moves (an augmenting path). Returns `None` if there is no
+    /// chain, or if the search reached its work limit.
     ///
-    /// A path starts at an unassigned partition copy or an overloaded node, and ends at an underloaded node. Each node
-    /// on the path takes one copy from its predecessor. A step costs 1 if it causes an additional data transfer, and 0
-    /// otherwise. So this is a 0-1 breadth-first search.
+    /// A chain starts at a vacant entry of an owner list, or at an overloaded node. It ends at an underloaded node.
+    /// Each node in the chain takes over one partition from the previous node. A move costs 1 if it adds a data
+    /// transfer, and 0 otherwise. So the search is a 0-1 breadth-first search.
     fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
         let mut search = Search::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
@@ -345,10 +349,10 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Moves more partition copies along the nodes of the cheapest augmenting path, as long as the cost stays the same.
+    /// Reuses a chain of nodes (an augmenting path) to move more partitions at the same cost. A new search for each
+    /// partition would be too slow when thousands of partitions move.
     ///
-    /// The path stays the cheapest, because augmenting never makes another path cheaper. A new search for each copy
-    /// would be too slow when thousands of partitions move.
+    /// The chain remains the cheapest, because applying it never makes another chain cheaper.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -374,14 +378,14 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether giving the partition copy `slot` to `node` adds a data transfer, compared with the current assignment.
+    /// Whether one more data transfer is needed if `node` takes over the entry `slot` of a partition's owner list.
     fn costs(&self, slot: u32, node: u32) -> bool {
         let giver = self.table[slot as usize];
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// One relaxation step of the path search: queues each node that can take the partition copy `slot` at a cost below
-    /// that node's best known cost.
+    /// One step of the search for the cheapest chain of partition moves. Offers the owner list entry `slot` to every
+    /// node. Queues a node if it can take the entry, and if this is the cheapest way found to reach the node.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -403,8 +407,8 @@ impl<'a> Rebalance<'a> {
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the augmenting path to `node` already moves the partition of `slot`. A path may move each partition
-    /// once.
+    /// Whether the chain of moves that leads to `node` already includes the partition that `slot` belongs to. A chain
+    /// may move each partition only once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -421,7 +425,8 @@ impl<'a> Rebalance<'a> {
 struct Search {
     /// The cost of the cheapest known path to each node.
     cost: Vec<u32>,
-    /// The partition copy that each node receives in the last step of the cheapest path to that node.
+    /// For each node, the owner list entry that the node takes over in the cheapest chain of partition moves found so
+    /// far.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
@@ -461,14 +466,16 @@ impl Search {
     }
 }
 
-/// One move in an augmenting path: the old owner (or [`OPEN`]), the new owner, and whether it adds a data transfer.
+/// One step in a chain of partition moves. `from` is the old owner, or [`OPEN`] if there was none. `to` is the new
+/// owner. `costs` is true if the step adds a data transfer.
 struct Step {
     from: u32,
     to: u32,
     costs: bool,
 }
 
-/// Unassigns owners whose zone has too many copies of a partition, after a change of zones or of owners per partition.
+/// Removes owners from a partition if too many of them are in one zone. This can happen after the zones or the number
+/// of owners per partition have changed.
 fn open_crowded_slots(layout: &Layout, spread: &Spread, table: &mut [u32]) {
     for row in table.chunks_mut(layout.width) {
         loop {
