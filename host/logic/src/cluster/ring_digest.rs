@@ -26,8 +26,8 @@ impl State {
             words.push(u64::from(id.0) << 32 | u64::from(u32::from_be_bytes([0, n, r, w])));
         };
         self.keyspaces.iter().for_each(|(id, keyspace)| copies(*id, keyspace.copies()));
-        // Hash the pending N, R and W settings after all current settings. No marker is needed: the second occurrence
-        // of a keyspace id in the hash input is always the pending setting.
+        // Hash the pending N, R and W settings after all current settings. The two groups need no separator: a keyspace
+        // id that appears a second time always belongs to a pending setting.
         self.change.iter().flat_map(|change| &change.copies).for_each(|(id, then)| copies(*id, *then));
         let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
         RingDigest(xxh3_64(&bytes) as u32)

@@ -19,7 +19,8 @@ pub struct Shadow {
     pub active: ResolverHash,
     /// The plugin on trial.
     pub candidate: ResolverHash,
-    /// `false` while the active resolver or the plugin on trial is in quarantine, which pauses the trial.
+    /// Whether the resolver trial is running. It pauses while the active resolver or the plugin on trial is
+    /// quarantined.
     pub runs: bool,
 }
 

@@ -11,10 +11,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 pub const VOTERS_MAX: usize = 5;
 
 impl State {
-    /// The next voters, if they differ from the present ones and the change can be committed.
+    /// Returns the next set of Raft voters, if the voters should change and the change can be committed.
     ///
-    /// Joint consensus needs a majority of the present voters and a majority of the next ones. It blocks other voter
-    /// changes until then, so the leader begins it only while both majorities respond.
+    /// A voter change (joint consensus) needs a majority of both the present and the next voters. An unfinished change
+    /// blocks all other voter changes. So the leader begins a change only while both majorities respond.
     ///
     /// `follows` returns whether a member has nearly the whole log. `answers` returns whether the member has responded
     /// to the leader recently.

@@ -42,13 +42,13 @@ struct Owner {
     asked: Option<Want>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
-    /// Prevents duplicate read repairs: the digest of the merged record that this owner was last repaired with.
+    /// The digest of the record in the last read repair for this owner. Prevents sending the same repair twice.
     repaired: Option<u64>,
 }
 
 impl Owner {
-    /// The digest of the owner's record, if the owner has reported it. Returns `None` while the full record is
-    /// expected, because the record allows a more precise repair.
+    /// Returns the record digest that the owner has reported, if any. Returns `None` while the coordinator still awaits
+    /// this owner's full record, which allows a more precise read repair.
     fn reported_digest(&self) -> Option<u64> {
         match self.response {
             Response::Record(digest, _) => Some(digest),
@@ -327,8 +327,8 @@ impl ReadOp {
         }
     }
 
-    /// Returns the read requests that the coordinator must still send to reach the quorum. With `all_owners`, also
-    /// queries the owners that the quorum does not need yet.
+    /// Returns the read requests that the coordinator must still send to reach the quorum. If `all_owners` is true, the
+    /// requests go to all remaining owners (a hedged read).
     fn ask(&mut self, all_owners: bool) -> Next {
         let mut asks = Vec::new();
         let mut put = |owner: &mut Owner, want| {
@@ -337,8 +337,8 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
-            // At least one request for a full record must be in flight. A hedged read adds a second one: an owner that
-            // returned a digest quickly from its cache may still have a slow disk.
+            // Keep at least one request for the full record in flight. A hedged read sends a second such request. A
+            // fast digest reply does not prove that an owner's disk is fast, because digests may come from a cache.
             if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
                 let known = self
                     .owners

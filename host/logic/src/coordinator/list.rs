@@ -25,8 +25,7 @@ use bytes::Bytes;
 /// Maximum number of quorum reads that fill one page of results. A page may be short if many keys are deleted or
 /// expired.
 const ROUNDS_MAX: u32 = 16;
-/// Maximum number of records in one quorum read of a key range, if the keyspace's plugin must be called for each
-/// record.
+/// Maximum number of records per quorum read of a key range. Applies only if each record needs a plugin call.
 const PLUGIN_RECORDS_MAX: u32 = 100;
 
 /// What one owner has returned to the coordinator of a range read so far.
@@ -68,7 +67,7 @@ pub struct ListOp {
     needed: u8,
     spread: Spread,
     owners: Vec<Owner>,
-    /// The index of the first owner that answered. Its last key ends the key interval that the other owners read.
+    /// The index of the first owner that answered. The other owners read only up to the last key of that answer.
     lead: Option<usize>,
     refusals: BTreeSet<Refused>,
     began: (MonoUs, Epoch),
@@ -80,8 +79,7 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// The keys that wait for the keyspace's plugin to process them, and the end of the key interval that they came
-    /// from.
+    /// The state of a range read that waits for a plugin: the keys to process, and the key at which the read stopped.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
@@ -185,8 +183,8 @@ impl ListOp {
         matches!(self.watched, Some(Watched::After(_) | Watched::Keys(_)))
     }
 
-    /// Takes over the results and counters of the previous read, `before`. This read then fills the same page of
-    /// results from the rest of the key range.
+    /// Continues the page of results that the previous read (`before`) began. This read inherits the results and
+    /// counters, and covers the rest of the key range.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
         let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
@@ -252,8 +250,8 @@ impl ListOp {
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // The first owner to answer may lack many records. So the later owners get the full record limit,
-            // `records_max`.
+            // Allow the other owners the full limit, `records_max`. They may have many records that the first
+            // responding owner lacks.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -301,8 +299,8 @@ impl ListOp {
         }
     }
 
-    /// Queries one more owner, because the answers are slow. A read for a watch first waits for the owner that supplies
-    /// the watch's changes.
+    /// Hedges a slow read by querying one more owner. A watch's read does not hedge until the owner that it follows has
+    /// answered.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
@@ -330,8 +328,8 @@ impl ListOp {
         }
     }
 
-    /// Queries further owners until a quorum can answer. Only one owner is queried until its answer has fixed the key
-    /// interval.
+    /// Queries enough owners for a quorum. At first, queries only one owner, whose answer sets the key range for the
+    /// others.
     fn ask(&mut self, one_more: bool) -> Next {
         let mut asks = Vec::new();
         let mut more = one_more;
@@ -350,7 +348,8 @@ impl ListOp {
         if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
     }
 
-    /// Merges the records that the owners returned, within the key interval that all of these owners have read.
+    /// Merges the records that the owners returned. Each answer may stop at a different key. The result includes only
+    /// the key range that every answer covers.
     #[must_use]
     pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
@@ -400,7 +399,7 @@ impl ListOp {
         } else {
             record
         };
-        // A resolver that merges values also decides between tombstones and values, so it needs the tombstones.
+        // Keep the tombstones if a resolver merges the values. That resolver also decides whether a delete wins.
         let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
         let mut versions: Vec<Version> = record.versions().iter().filter(visible).cloned().collect();
@@ -503,7 +502,7 @@ impl ListOp {
     }
 }
 
-/// Reduces an owner's page of records to its differences from `lead`, the page of the first owner that answered.
+/// Returns how one owner's `page` of records differs from `lead`, the page that the coordinator received first.
 fn diff_against(lead: &Page, page: Page) -> Page {
     let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
     let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();

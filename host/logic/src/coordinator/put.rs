@@ -31,8 +31,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Maximum number of times that the coordinator asks owners to merge a write that they rejected as stale. After that,
-/// the coordinator chooses a new timestamp.
+/// If owners reject a write's final timestamp as stale, the coordinator resends the write unchanged. After this many
+/// resends, the coordinator chooses a new timestamp.
 const MERGES_MAX: u8 = 8;
 
 /// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
@@ -58,7 +58,8 @@ pub struct ReplicaSet {
     pub owner_sets: [u16; 2],
     /// The write quorum W: the number of acknowledgements needed from each owner set.
     pub needed: [u8; 2],
-    /// How many old and new owners must store the write before the coordinator may no longer change its timestamp.
+    /// The acknowledgements that make the write's timestamp final: one count for the old owners, one for the new
+    /// owners.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -116,8 +117,8 @@ pub struct WriteOp {
     pub superseded: Context,
     /// A data type operation that the coordinator's store has yet to apply. Until then, `version` has no value.
     pub apply: Option<Apply>,
-    /// Deduplicates retries of a data type operation: the operation's id, and the timestamp that identifies this
-    /// attempt (zero for the first attempt). See `node::requests::dedup`.
+    /// Identifies a data type operation and its attempt, so that a retry is not applied twice. Holds the operation's id
+    /// and the attempt's timestamp, which is zero for the first attempt. See `node::requests::dedup`.
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
     pub owners: Vec<NodeId>,
@@ -135,7 +136,8 @@ pub struct WriteOp {
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// How many old and new owners must store the write before the coordinator may no longer change its timestamp.
+    /// The acknowledgements that make the write's timestamp final: one count for the old owners, one for the new
+    /// owners.
     ordering: [u8; 2],
     /// The number of answers that rejected the current attempt's timestamp as stale. See [`MERGES_MAX`].
     stale_answers: u8,
@@ -275,8 +277,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// The dot, timestamp and expiry that a retry of this write must reuse. If an earlier attempt already applied this
-    /// data type operation, the dot is that of the earlier attempt.
+    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If the write repeats an already
+    /// applied data type operation, returns the dot of the original attempt.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity = WriteIdentity { ordered: self.is_ordered(), ..WriteIdentity::of(&self.version) };
@@ -370,15 +372,15 @@ impl WriteOp {
         self.owners.iter().enumerate().filter(move |(i, _)| !needs_no_hint(*i)).map(|(_, node)| *node)
     }
 
-    /// The number of nodes known to store this attempt's version or a version that supersedes it. Counts owners and
-    /// fallback nodes.
+    /// Counts the owners and fallback nodes that have confirmed storing this write or a write that supersedes it.
     #[must_use]
     pub fn holders(&self) -> u8 {
         self.tally.acks() + self.tally.hints()
     }
 
     /// Handles an owner's answer that arrives after the reply to the client. Returns true if the owner rejected the
-    /// timestamp or the epoch. The caller must then resend the version as a repair, which skips those checks.
+    /// write's timestamp or epoch. The caller must then resend the write as a repair, because owners check neither for
+    /// repairs.
     pub fn answered_late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
         matches!(self.answered(owner, outcome), Next::Merge | Next::Retimestamp { .. } | Next::AwaitEpoch { .. })
     }
@@ -427,15 +429,15 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // A causal keyspace orders versions by their contexts, so its timestamps never need to become final.
+        // Only non-causal keyspaces need a final timestamp. A causal keyspace orders versions by causal context.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
         self.next()
     }
 
-    /// Counts a `StaleTimestamp` answer, and returns whether to ask the owner to merge the write. Owners of an older
-    /// release ignore that request and repeat their answer, so [`MERGES_MAX`] limits the requests.
+    /// Counts an owner's `StaleTimestamp` rejection. Returns whether to resend the write for merging, with its
+    /// timestamp unchanged. Owners of an older release reject every such resend, so [`MERGES_MAX`] limits the resends.
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX
@@ -451,7 +453,7 @@ impl WriteOp {
                 self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // The fallback node has promised tombstone GC to accept only hints with a timestamp above `latest`.
+            // The fallback node rejected the hint: for safe tombstone GC, it accepts only timestamps above `latest`.
             WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }

@@ -51,7 +51,7 @@ impl Spread {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tally {
     owners: u8,
-    /// The acknowledgements needed from the old and from the new owners. Without a move, only the first entry applies.
+    /// The quorum sizes for the old owners and for the new owners. The second applies only while the partition moves.
     needed: [u8; 2],
     acked: u16,
     refused: u16,
@@ -191,8 +191,7 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// The number of quorums that `owner` can help to reach, if only the owners in the bit set `slots` have
-    /// acknowledged.
+    /// Counts the unmet quorums that include `owner`. The bit set `slots` has the owners that count as acknowledged.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);
@@ -205,8 +204,7 @@ impl Tally {
         let taken = self.acked | self.hinted;
         let hopeless = self.refused & !taken;
         let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
-        // An unused fallback node could supply a missing zone. So ignore the zone requirement while such a node is
-        // left.
+        // Ignore the zone requirement while an unused fallback node is left. That node might be in a missing zone.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
         let reachable = |(set, needed): (u16, u8)| {
             let spare = ((hopeless & set).count_ones() as u8).min(self.spare);

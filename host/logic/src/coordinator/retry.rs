@@ -56,7 +56,7 @@ enum Outcome {
 pub enum Seen {
     /// The id is unknown. Apply the write.
     New,
-    /// An earlier attempt has an unknown outcome. Apply the write with that attempt's identity.
+    /// The outcome of an earlier attempt is unknown. Repeat the write with that attempt's dot and timestamp.
     Again(WriteIdentity),
     /// An earlier attempt succeeded. Return its reply.
     Done(Reply),
@@ -178,7 +178,8 @@ impl ForwardedOps {
         self.known.get(&request).copied()
     }
 
-    /// Forgets to which owner a request was forwarded. Call this only if no owner has applied the request.
+    /// Forgets a forwarded request, so that a retry may go to any owner. Call this only if no owner applied the
+    /// request.
     pub fn forget(&mut self, request: RequestId) {
         if self.known.remove(&request).is_some() {
             self.order.retain(|known| *known != request);

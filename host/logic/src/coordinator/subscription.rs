@@ -13,10 +13,10 @@ use alloc::vec::Vec;
 
 /// Maximum number of pages that one watch reads at the same time.
 const READS_MAX: usize = 8;
-/// The interval between the resume tokens of a watch of several partitions. The interval is long because a token grows
-/// with the number of partitions.
+/// How often a watch sends a resume token if it covers several partitions. Tokens are sent rarely because their size
+/// grows with the number of partitions.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
-/// After this idle time, a watch sends a resume token for the changes that it has sent without one.
+/// A watch may send changes without a resume token. It sends the missing token after being idle for this long.
 const TOKEN_AFTER_QUIET_US: u64 = 100_000;
 
 /// One message for the watching client.
@@ -46,7 +46,7 @@ pub struct Subscription {
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// When the client must get its next resume token, and the index of the partition that changed last.
+    /// The deadline for the client's next resume token, paired with the index of the most recently changed partition.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -96,8 +96,8 @@ impl Subscription {
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if more && poll.cursor.pass.is_some() {
-            // A partition whose full listing is unfinished takes extra space in the resume token. So finish this
-            // listing before starting another.
+            // Finish listing this partition's keys before starting on another partition. Each unfinished listing makes
+            // the resume token larger.
             self.due.push_front(index);
         } else if more {
             self.due.push_back(index);
@@ -152,7 +152,7 @@ mod tests {
         Subscription::new((0..partitions).map(poll).collect(), 0)
     }
 
-    /// Builds a poll answer from `owner` that has `changes` changed keys and leaves no change unread.
+    /// Builds `owner`'s answer to a poll. The answer has `changes` changed keys, and reports that no more are waiting.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };

@@ -62,8 +62,8 @@ pub enum Age {
     Previous,
     /// The current epoch, whose digests change while clients write.
     Open,
-    /// All epochs together. Owners compare a moving partition over all epochs, because a concurrent write may move a
-    /// record to another epoch.
+    /// Selects the records of all epochs at once. Partition moves need this: a concurrent write can change a record's
+    /// epoch, so separate comparisons could miss the record.
     Any,
 }
 
@@ -98,11 +98,10 @@ pub struct Range {
     /// The current epoch at the time of the comparison. `age` selects epochs relative to it.
     pub epoch: Epoch,
     pub age: Age,
-    /// The epoch up to which both owners have purged the partition's tombstones. If the owners differed in this, one
-    /// would send purged tombstones back to the other.
+    /// The epoch up to which the partition's tombstones are purged. Both owners must agree on this epoch. Otherwise one
+    /// owner would send purged tombstones back to the other.
     pub purged: Epoch,
-    /// The epoch to which tombstone GC wants to advance the partition's GC watermark. Zero if the comparison has
-    /// another purpose.
+    /// The target epoch of the partition's GC watermark, if tombstone GC requested this comparison. Otherwise zero.
     pub closed: Epoch,
 }
 
@@ -133,8 +132,8 @@ pub trait Digests: Send + Sync {
     /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// The bucket digests of the records that `range` selects. Returns `None` if this node stores records of an epoch
-    /// after the range's epoch. The requested epochs may then no longer have separate digests.
+    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records newer
+    /// than `range.epoch`, because it keeps separate digests only for the latest two epochs.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
@@ -152,8 +151,8 @@ pub trait Digests: Send + Sync {
     /// The first bucket from `bucket` on in which the keyspace has records.
     fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
 
-    /// The first partition that has digests of a dropped keyspace. `next` is the next keyspace id to be assigned, so an
-    /// unknown keyspace with a lower id was dropped.
+    /// Returns the first partition that still has digests of a dropped keyspace. A keyspace counts as dropped if it is
+    /// unknown and its id is below `next`, the first unassigned id.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
     /// The buckets within `buckets` whose digests differ from `records`, the digests recomputed from the store.
@@ -257,8 +256,8 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // A plain sum suffices, without the bucket indexes. Each version's hash covers its key, and the key determines the
-    // bucket.
+    // The sum need not include the bucket indexes to detect differences. Each version's hash already includes the
+    // record's key, which determines the bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

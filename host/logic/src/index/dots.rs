@@ -13,29 +13,29 @@
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// Marks that no stored dot counter is safe to continue from. It applies from a data loss until the next dot is
-/// allocated.
+/// A sentinel that means "trust no stored dot counter". A data loss sets it, and the next dot allocation clears it.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// The lowest dot counter that is safe to continue from. A record whose highest counter is lower may have lost dots
-    /// that this node allocated.
+    /// The lowest stored dot counter that this node may increment to get a new dot. A lower counter may be outdated by
+    /// a data loss, so incrementing it could reuse a dot.
     trusted_from: AtomicU64,
 }
 
 impl DotAllocator {
-    /// Notes that records were lost, dropped, or restored from other owners. Code that scrubs or drops records must
-    /// call this before the next write.
+    /// Warns the dot allocator that stored dot counters may be outdated. Call this after records were lost, dropped or
+    /// restored from other owners, and before the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }
 
     /// Returns the counter of a record's next dot.
     ///
-    /// `highest` is the highest counter of this boot in the record. `clock` is this node's clock when it issued the
-    /// write, and differs for each write. Returns `None` if the record contains a dot that was never allocated.
+    /// `highest` is the record's highest counter among the dots allocated since this node booted. `clock` is this
+    /// node's clock at the time of the write, and is unique per write. Returns `None` if the record contains a dot that
+    /// was never allocated.
     #[must_use]
     pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<u64> {
         let mut from = self.trusted_from.load(Ordering::Acquire);
@@ -81,7 +81,8 @@ mod tests {
                 clock += pause;
                 if what == 0 {
                     dots.mark_lost();
-                    // Simulate a restore from another owner, which has only the oldest of the allocated dots, or none.
+                    // Simulate restoring the record from an outdated owner, which may lack any number of the newest
+                    // dots.
                     let upto = back_to.index(allocated.len() + 1);
                     known = allocated[..upto].iter().copied().max();
                     continue;

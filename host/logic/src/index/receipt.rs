@@ -26,13 +26,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// How long a replica at least keeps a receipt (the proof that it applied an operation), in milliseconds.
 pub const KEPT_MS: u64 = 600_000;
 
-/// A deduplication receipt older than this many milliseconds indicates a clock jump: steady writes remove it much
-/// sooner.
+/// The age in milliseconds above which a deduplication receipt indicates a clock jump. Under steady writes, receipts
+/// are removed long before this age.
 const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
 
-/// The number of stored deduplication receipts that a commit checks for expiry, per receipt that the commit adds.
+/// For each deduplication receipt that a commit adds, the commit checks this many stored receipts for expiry.
 const SCAN_FACTOR: usize = 4;
 
 /// Identifies an operation on every node: a hash of the request id, the key and the operation.

@@ -44,7 +44,7 @@ impl From<Dot> for Span {
 /// A causal context: a set of dots. An empty context allocates nothing, and takes no space in a stored record.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Context {
-    /// Sorted, and spans of one actor never touch. This canonical form gives equal sets equal encodings.
+    /// Sorted ranges of dots. Overlapping or adjacent ranges are always merged, so equal sets have equal encodings.
     spans: Vec<Span>,
 }
 

@@ -148,7 +148,7 @@ impl Record {
         }
     }
 
-    /// Keeps only the version at index `row`. If `causal`, the dots of the other versions become superseded.
+    /// Removes all versions except the one at index `row`. If `causal` is true, marks their dots as superseded.
     pub fn keep(&mut self, row: usize, causal: bool) {
         self.versions.swap(0, row);
         let dropped = self.versions.drain(1..);
@@ -213,8 +213,8 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_CAUSAL => body(format),
-            // If the rest of the record decodes in a known format, the unknown format byte is corruption and not a
-            // newer format.
+            // The format byte is unknown. If the remaining bytes decode in a known format, report corruption instead of
+            // a newer format.
             _ if body(FORMAT).or_else(|_| body(FORMAT_CAUSAL)).is_ok() => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),
@@ -369,8 +369,8 @@ mod tests {
             let _ = Record::decode(&bytes.into());
         }
 
-        /// Causally related writes merge to the same record in any order, grouping and repetition, whole or one version
-        /// at a time. The result has exactly the versions that no write superseded.
+        /// Merging the writes of a causal keyspace always gives the same record. Order, grouping and duplicates don't
+        /// matter. Neither does merging versions one at a time. Exactly the versions that no write superseded remain.
         #[test]
         fn merging_is_a_join_and_keeps_exactly_the_concurrent_versions(
             seen in prop::collection::vec(prop::collection::vec(any::<prop::sample::Index>(), 0..3), 1..10),

@@ -11,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const SHARE_BITS: u32 = 32;
 /// The rounding error allowed in a fixed-point share of the partitions. A smaller fractional part is ignored.
 const SHARE_NOISE: u64 = 1 << 12;
-/// Fractional bits of the water-filling level (partitions per unit of weight). Multiplying the level by a weight
-/// magnifies its error, so it has more bits than a share.
+/// Fractional bits of the fixed-point number of partitions per unit of node weight (the water-filling level). This
+/// number needs extra precision, because multiplying it by a weight magnifies its rounding error.
 const LEVEL_BITS: u32 = 48;
 
 /// The input of the ring computation: the nodes sorted by id, with their zones and weights.
@@ -38,7 +38,7 @@ pub(super) struct Spread {
     pub(super) low: Vec<u8>,
     /// The maximum number of owners in each zone. One if there are at least as many zones as owners.
     pub(super) high: Vec<u8>,
-    /// The number of a partition's owners that remain to be placed once each zone has its minimum.
+    /// The number of owners that a partition still needs after each zone has supplied its minimum.
     pub(super) extra: usize,
 }
 
@@ -111,10 +111,10 @@ impl Layout {
         Spread { low: count(cap - 1), high: count(cap), extra: prefix - capacity(cap - 1) }
     }
 
-    /// Whether a partition's owners (`row`) meet the per-zone limits, and the first N are spread over zones for every
-    /// N.
+    /// Whether a partition's owner list (`row`) is correctly spread over zones.
     ///
-    /// The second condition holds if a zone's second owner comes after the first owner of every zone, and so on.
+    /// Each zone must stay within its minimum and maximum number of owners. The list must also take the zones in
+    /// rounds: one owner from every zone, then second owners, and so on. So the first N owners are spread for every N.
     pub(super) fn is_spread(&self, row: &[u32], spread: &Spread) -> bool {
         let count = |zone: usize| row.iter().filter(|&&node| self.zone(node) == zone).count();
         (0..row.len()).is_sorted_by_key(|i| self.rank(row, i))
@@ -123,13 +123,13 @@ impl Layout {
                 || spread.low.iter().enumerate().all(|(zone, &low)| count(zone) >= usize::from(low)))
     }
 
-    /// How many owners before position `i` of a partition's owner list are in the same zone as the owner at `i`.
+    /// Counts the earlier owners that share a zone with owner `i` in a partition's owner list (`row`).
     pub(super) fn rank(&self, row: &[u32], i: usize) -> usize {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
 
-    /// The most partitions that a valid ring may give each node: the larger of its fair share rounded up, and 105 % of
-    /// it.
+    /// Returns the maximum number of partitions for each node in a valid ring. A node may exceed its fair share by 5 %,
+    /// or by rounding up if that allows more.
     pub(super) fn allowed(&self) -> impl Iterator<Item = u64> {
         self.shares(self.width).nodes.into_iter().map(|share| {
             let up = (share.saturating_sub(SHARE_NOISE) >> SHARE_BITS) + 1;
@@ -137,10 +137,10 @@ impl Layout {
         })
     }
 
-    /// The number of partitions in which each node should be among the first `prefix` owners.
+    /// Computes each node's quota: the number of partitions that the node should own at replication factor `prefix`.
     ///
-    /// `kept` has each node's current number of such partitions, which decides whose share is rounded up. `max`, if
-    /// known, has each node's upper limit: the node's quota for a larger `prefix`.
+    /// `kept` has the number that each node owns now, and decides which shares are rounded up. `max` optionally caps
+    /// each node at its quota for a larger replication factor.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -174,8 +174,8 @@ impl Layout {
         quotas
     }
 
-    /// Computes each zone's and node's unrounded share of the partitions for N = `prefix`, by water-filling. Shares are
-    /// proportional to weights, except in a zone that is at its minimum or maximum.
+    /// Divides the partition copies among zones and nodes for replication factor `prefix`, without rounding. Shares are
+    /// proportional to weights, but each zone stays within its minimum and maximum (water-filling).
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -207,7 +207,7 @@ impl Layout {
     }
 }
 
-/// A node's share of the partitions: its `weight` times the water-filling `level`, but at most `cap`.
+/// Computes a node's share of the partitions: `weight` times `level` (partitions per unit of weight), at most `cap`.
 fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     let share = (level * u128::from(weight)) >> (LEVEL_BITS - SHARE_BITS);
     u64::try_from(share).map_or(cap, |share| share.min(cap))
@@ -264,9 +264,10 @@ pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
     xxh3_64_with_seed(&thing.to_le_bytes(), partition as u64)
 }
 
-/// The priority of a zone or node for the next partition: the unfilled fraction of its quota, plus noise for near ties.
+/// Ranks a zone or node as a candidate for the next partition. The priority is the unfilled fraction of its quota.
+/// `noise` breaks near ties.
 ///
-/// `share` is the quota, and `left` its unfilled part. The priority is zero, the lowest, if `left` is zero.
+/// `share` is the quota, and `left` is the unfilled part. A full quota gives the lowest priority, zero.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }

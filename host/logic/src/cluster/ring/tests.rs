@@ -126,8 +126,8 @@ proptest! {
     }
 }
 
-/// Asserts that `new` moves at most 2 % more replicas than the best ring that gives each node as many replicas as
-/// `new`.
+/// Asserts that the change from ring `old` to ring `new` moves at most 2 % more replicas than necessary. The minimum is
+/// computed for the same number of replicas per node.
 fn check_least(cluster: &Cluster, old: &Ring, new: &Ring) -> Result<(), TestCaseError> {
     let moved = moved(old, new, 3);
     let least = least::moves(&Layout::new(8, 3, &cluster.candidates()).unwrap(), old, new);

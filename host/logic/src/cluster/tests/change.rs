@@ -156,8 +156,8 @@ fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     check_removed(&state);
 }
 
-/// A member that was declared dead may still be running with the old ring. Together with a second member that also uses
-/// the old ring, the dead member could form a read quorum.
+/// A member that was declared dead may still be running with the old ring. That member and one other outdated member
+/// could form a read quorum.
 #[test]
 fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
@@ -171,7 +171,7 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // The ring change also ends when all members that have not acknowledged it are declared dead.
+    // The ring change also ends if every member has either acknowledged the change or been declared dead.
     alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
@@ -329,12 +329,12 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     // The node starts several times, each time with a new boot id. The cluster never admits boots 13 and 14. It admits
     // boot 15, but the node has not stored that admission when boot 16 starts.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // An old copy of the data directory never lists the latest boot id (16), no matter how many times it is started.
+    // Restarting from an old copy of the data directory never helps: the copy lacks the latest boot id (16).
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // The node reports to tombstone GC that its writes up to epoch 30 have ended. A copy of the data directory from
-    // before that report may lack tombstones that other nodes have since purged.
+    // The node reports to tombstone GC that its writes up to epoch 30 have ended. Other nodes may then purge
+    // tombstones. An older copy of the node's data directory may lack those tombstones.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -91,7 +91,7 @@ fn all_owners_fetch_if_old_and_new_quorums_need_not_overlap() {
     assert_eq!(has(&state), (1, 1, 1));
 }
 
-/// All subsets of the owners in `of` that have `at_least` members or more. Each set is a bit mask of owner positions.
+/// Returns every subset of the owner set `of` with at least `at_least` owners. All sets are bit masks.
 fn sets(of: u32, at_least: u8) -> impl Iterator<Item = u32> + Clone {
     (0u32..32).filter(move |set| set & !of == 0 && set.count_ones() >= u32::from(at_least))
 }
@@ -108,7 +108,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // The next change of N, R or W assumes that each write is on W owners. Check that assumption too.
+                // Also check that the write is on W owners, because the next change of N, R or W relies on that.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -195,7 +195,7 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // While an increase of R and W is pending, one request can replace it with quorums below the original ones.
+    // R and W are about to increase. One request can cancel the increase and lower the original quorums.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
@@ -314,7 +314,7 @@ fn the_history_records_a_change_of_n() {
 }
 
 proptest! {
-    /// However requests to change N are timed, the keyspace ends up with the N that was requested last.
+    /// A keyspace always ends up with the N that was requested last, regardless of the timing of the requests.
     #[test]
     fn the_last_requested_n_always_takes_effect(requests in prop::collection::vec((1u8..=4, 0u8..4), 1..20)) {
         let mut state = formed();
@@ -357,7 +357,7 @@ fn the_plan_for_another_n_matches_the_change() {
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().waits, planned);
     complete(&mut state);
-    // When N falls from 3 to 2 with W = 2, a write may be on only one remaining owner. So both owners fetch the data.
+    // N falls from 3 to 2, with W = 2. Only one of the two remaining owners may have a given write, so both must fetch.
     let plan = state.plan_keyspace(&to(2, 1, 2)).unwrap();
     assert_eq!((plan.partitions, plan.moved, plan.slots), (16, 32, 32));
     assert_eq!(plan.loads.iter().map(|load| load.loses).sum::<u32>(), 16);

@@ -56,8 +56,8 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // Node 1 reported clock 300 for epoch 12. It may have assigned lower timestamps in epochs 11 and 12, so 300 is not
-    // a valid clock for the watermark of epoch 10.
+    // The GC watermark of epoch 10 must not use clock 300, which node 1 reported for epoch 12. Node 1 may have assigned
+    // timestamps below 300 in epochs 11 and 12.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");

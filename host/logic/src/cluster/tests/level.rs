@@ -48,7 +48,7 @@ fn a_cluster_that_forms_waits_for_all_expected_members() {
 }
 
 proptest! {
-    /// The cluster's feature level never exceeds what a member supports, in any order of starts, joins and deaths.
+    /// Every member supports the cluster's feature level, regardless of the order in which nodes start, join and die.
     #[test]
     fn no_member_is_behind_the_level(steps in prop::collection::vec((1u64..6, 0u32..3, 0u8..4), 1..60)) {
         let mut state = formed();

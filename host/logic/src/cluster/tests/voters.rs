@@ -84,7 +84,8 @@ fn a_voter_change_needs_both_majorities_and_drops_silent_voters_first() {
 }
 
 proptest! {
-    /// After all nodes went down, they start in any order, and some go down again. No leader removes a voter.
+    /// No Raft leader removes a voter while the cluster recovers from a full outage. The nodes restart in any order,
+    /// and some go down again.
     #[test]
     fn no_order_of_starts_shrinks_the_voters(
         zones in prop::collection::vec(0usize..4, 1..8),

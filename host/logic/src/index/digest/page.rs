@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 /// KiB, so checkpoints cost about 24 bytes per change. A smaller page is written after fewer changes.
 pub const FLUSH_EVERY: usize = 2_048;
 
-/// The most digests that a keyspace has in one partition: per bucket, one for each of the latest two epochs and one for
-/// all older epochs.
+/// Maximum number of digests for one keyspace in one partition. Each bucket has up to three digests: two for the latest
+/// two epochs, and one for all older epochs.
 const PAGE_DIGESTS_MAX: usize = 3 * BUCKETS as usize;
 
 /// The fixed overhead of writing a digest checkpoint, counted as this many extra digests.
@@ -63,8 +63,10 @@ impl Page {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds to `into` the digests of the epochs that `age` selects, counted back from the epoch `current`. Returns
-    /// false if an epoch after `current` has digests. The selected epochs may then no longer have separate digests.
+    /// Adds the digests of the selected epochs to `into`. `age` selects the epochs relative to the epoch `current`.
+    ///
+    /// Returns false if there are digests newer than `current`, unless `age` selects all epochs. Only the latest two
+    /// epochs are kept separately, so the selected digests may be unavailable.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -80,8 +82,8 @@ impl Page {
         true
     }
 
-    /// The digests by epoch, in storage order. The sum of all old epochs comes first, labelled epoch 0. The latest
-    /// epochs follow.
+    /// Returns (epoch, digests) pairs in storage order. The first pair combines all old epochs under epoch 0. Each
+    /// recent epoch follows in its own pair.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
@@ -98,13 +100,14 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// The cost of checkpointing these digests, as the number of logged digest changes that justify one checkpoint.
+    /// The cost of writing a checkpoint of these digests. The unit is digest changes: this many logged changes pay for
+    /// the checkpoint.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)
     }
 
-    /// Rebuilds a page of digests from its digests by epoch. Returns `None` unless there are one to three such entries.
+    /// Builds a page of digests from (epoch, digests) pairs. Returns `None` for an empty list or more than three pairs.
     pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;

@@ -11,8 +11,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The overhead of a log entry, counted as this many digest changes. Counting it triggers checkpoints often enough to
-/// bound the log when commits are small.
+/// The fixed overhead of one entry in the digest log, measured in digest changes. Charging this overhead makes small
+/// commits trigger enough checkpoints to keep the log bounded.
 const ENTRY_COST: usize = 3;
 
 /// The minimum number of obsolete log entries that are deleted together.
@@ -141,7 +141,7 @@ impl DigestTable {
     /// rebuild starts over.
     fn rewrite(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
-            // The entry that marks the digests as valid has the lowest key, so the first batch deletes it.
+            // Delete the old digests in key order. Their validity marker has the lowest key, so it is deleted first.
             let mut old = Vec::new();
             store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |key, _| {
                 old.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
@@ -164,8 +164,8 @@ impl DigestTable {
         Ok(())
     }
 
-    /// Sets the known keyspaces and their replication factors, the highest in any active ring. Digests of other
-    /// keyspaces are kept, but not compared.
+    /// Sets the known keyspaces, each with its highest replication factor in any active ring. Anti-entropy ignores the
+    /// digests of unknown keyspaces, but those digests stay in the table.
     pub fn set_keyspaces(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.copies = keyspaces.into_iter().collect();
     }
@@ -192,7 +192,7 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // The checkpoint covers only the commits before the current commit, which may still fail.
+            // Leave the current commit out of the checkpoint, because that commit may still fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
             credit = left;
@@ -204,7 +204,7 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // Cap the checkpoint budget, so that it does not accumulate while all checkpoints are up to date.
+        // Cap the unused budget for checkpoint writes. It would otherwise grow while there is nothing to checkpoint.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
@@ -238,8 +238,8 @@ impl DigestTable {
         }
     }
 
-    /// The bucket digests of the records that `range` selects. Returns `None` if this node stores records of an epoch
-    /// after the range's epoch. The requested epochs may then no longer have separate digests.
+    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records newer
+    /// than `range.epoch`, because it keeps separate digests only for the latest two epochs.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();
@@ -291,7 +291,8 @@ impl DigestTable {
         self.pages.get(&(partition, keyspace))?.first_filled(bucket)
     }
 
-    /// The first partition with digests of a dropped keyspace: an unknown keyspace whose id is below `next`.
+    /// Returns the first partition that still has digests of a dropped keyspace. A keyspace counts as dropped if it is
+    /// unknown and its id is below `next`, the first unassigned id.
     #[must_use]
     pub fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
         let is_dropped = |keyspace: KeyspaceId| keyspace < next && self.copies(keyspace).is_none();

@@ -259,8 +259,8 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
         }
     }
     assert_matches_records(&disk, 5);
-    // The digest log also stays bounded under many small commits. A commit with one digest change counts as 4 changes,
-    // because a log entry has an overhead of 3.
+    // The digest log also stays bounded under many small commits. Each commit here counts as 4 digest changes towards
+    // the next checkpoint: 1 real change, plus 3 for the overhead of its log entry.
     for i in 0..12_000u64 {
         let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }

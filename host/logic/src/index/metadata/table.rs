@@ -201,8 +201,8 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts entries until at most `bytes` are in use. The order is approximately FIFO: the newest entry moves into
-    /// the freed position, and the eviction cursor (`hand`) skips that position.
+    /// Evicts entries until at most `bytes` are in use, in roughly FIFO order. Each eviction moves the last entry into
+    /// the gap. The eviction cursor (`hand`) then skips that entry, because it is new.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

@@ -55,7 +55,8 @@ pub struct SyncStats {
     pub repaired: u64,
     /// Comparisons that were refused, timed out or lost their connection. They are retried.
     pub failed: u64,
-    /// Failed comparisons that an operator had requested, or that were started because an owner missed writes.
+    /// The number of on-demand comparisons that were given up. An operator's request or a missed write starts such a
+    /// comparison.
     pub given_up: u64,
     /// Comparisons that found different resolver plugins on the other owner. An operator must intervene.
     pub plugin_drift: u64,
@@ -77,7 +78,7 @@ struct Running {
     /// Set if a partition move or tombstone GC started the comparison.
     purpose: Option<Purpose>,
     session: Session,
-    /// The number of versions that the other owner sent in its last response and that this node did not store.
+    /// The number of versions in the other owner's last response that this node did not store.
     missed: usize,
     waits: WaitingFor,
     /// When the comparison times out if the disk or the other owner has not responded.
@@ -90,7 +91,7 @@ struct Remaining {
     ages: VecDeque<Age>,
     /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
-    /// Whether this node's disk rejected any version that an earlier session of this comparison received.
+    /// Whether this node's disk has rejected a received version in an earlier session of this comparison.
     is_refused: bool,
 }
 
@@ -109,7 +110,7 @@ pub(crate) enum Purpose {
 /// What a comparison waits for.
 #[derive(Debug)]
 enum WaitingFor {
-    /// The comparison waits for this node's disk. The number counts the pending writes; zero means a pending read.
+    /// The comparison waits for this node's disk. Holds the number of pending writes, or zero while waiting for a read.
     Disk(usize),
     /// The comparison waits until the rate limit allows it to send this request.
     Budget(SyncAsk),
@@ -123,8 +124,8 @@ const IN_PROGRESS: MonoUs = MonoUs::MAX;
 /// The anti-entropy state of this node.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
-    /// The (partition, other owner) pairs to compare, each with the lowest replication factor at which both nodes own
-    /// the partition.
+    /// The (partition, other owner) pairs to compare. Each value is the lowest replication factor at which this node
+    /// and the other owner share the partition.
     pairs: BTreeMap<Pair, u8>,
     due: BTreeSet<(MonoUs, Pair)>,
     demands: Demands,
@@ -193,8 +194,8 @@ impl Node {
         self.anti_entropy.pairs = pairs;
     }
 
-    /// Aborts the comparisons whose epoch has ended or whose partition's GC watermark has advanced. On-demand
-    /// comparisons restart at once; the others are rescheduled.
+    /// Aborts outdated comparisons. A comparison is outdated once the cluster's epoch or the partition's GC watermark
+    /// advances. On-demand comparisons restart at once; the others are rescheduled.
     fn sync_abort_stale(&mut self, step: &mut Step<'_>) {
         let epoch = self.state.epoch;
         let old = |(tag, running): (&Tag, &Running)| {
@@ -285,14 +286,14 @@ impl Node {
         self.sync_advance(step, tag, turn);
     }
 
-    /// Starts to compare all epochs of a partition with one owner, for a move or for tombstone GC. Returns false if the
-    /// comparison can't start yet.
+    /// Starts a comparison of all of a partition's records with one other owner. Partition moves and tombstone GC use
+    /// such comparisons. Returns false if the comparison can't start yet.
     pub(crate) fn sync_start_full(&mut self, step: &mut Step<'_>, pair: Pair, purpose: Purpose) -> bool {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // During a handover this node only sends records. Purged records can't return, so the purge state is
-            // ignored.
+            // A handover ignores how far tombstones are purged. This node only sends records, so it can't get purged
+            // records back.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -434,8 +435,8 @@ impl Node {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
             }
-            // During a move, received records must be flushed. This node later reports that it has the partition, and
-            // the sender then deletes its own copy.
+            // Flush the records received for a partition move. The sender deletes its own copy once this node reports
+            // that it has the partition.
             let durability = if range.age == Age::Any { Durability::Sync } else { durability };
             let replaces = self.scrub.distrusts(place);
             let (versions, superseded) = record.into_parts();
@@ -448,8 +449,8 @@ impl Node {
             for version in taken {
                 let (key, dot) = (key.clone(), version.dot);
                 let plain = OwnerWrite::plain(key, version, Context::default(), false, durability);
-                // Only the last write carries the superseded dots: old versions must stay until all their replacements
-                // are stored.
+                // Attach the superseded dots only to the record's last write. The dots delete old versions, which must
+                // stay until all their replacements are stored.
                 let asked = if beside.len() + 1 == all && !superseded.is_empty() {
                     OwnerWrite { replaces, superseded: superseded.clone(), required_dots: beside.clone(), ..plain }
                 } else {
@@ -513,7 +514,8 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // A timeout takes longer than a refusal, so keep only a quarter of the remaining retries.
+            // Keep only a quarter of the remaining retries, because an attempt that times out is slower than one
+            // that is refused.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
@@ -561,16 +563,16 @@ impl Node {
         })
     }
 
-    /// The lowest replication factor at which both this node and `peer` own the partition; `None` if either is no
-    /// owner.
+    /// Returns the lowest replication factor at which both this node and `peer` own the partition. Returns `None`
+    /// unless both nodes are owners.
     fn copies_shared_with(&self, partition: PartitionId, peer: NodeId) -> Option<u8> {
         let copies = |node| self.state.copies_at(node, partition);
         Some(copies(self.me)?.max(copies(peer)?))
     }
 }
 
-/// Whether this node lacks the plugin that resolves a keyspace's conflicts on write. Data types and resolvers that
-/// merge on read don't count, as they never change a stored record by themselves.
+/// Whether this node is missing a plugin that the keyspace needs to resolve conflicts on write. Returns false for data
+/// types and for resolvers that merge on read. Those plugins never change a stored record by themselves.
 fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)

@@ -52,10 +52,11 @@ struct Incoming {
 #[derive(Debug)]
 struct Outgoing {
     progress: Progress,
-    /// The owners that have received all of this node's records of the partition, by the keyspaces' replication factor.
+    /// The progress of the handover: for each replication factor, the owners that have received all of this node's
+    /// records.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
-    /// The handover waits for all disk jobs up to this id, as they may include writes that this node accepted as an
-    /// owner.
+    /// The last disk job that must finish before the handover starts. Jobs up to this id may contain writes that this
+    /// node accepted while it was an owner.
     barrier: JobId,
     /// The records stay on disk until this time, although they were handed over.
     kept_until: Option<MonoUs>,
@@ -102,17 +103,18 @@ pub(crate) struct Moves {
     change: u64,
     /// The epoch in which the last partition of the current ring change switched to its new owners.
     closing: Option<Epoch>,
-    /// The epoch of the latest drop of a keyspace that this node has yet to report as applied.
+    /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop to the epoch
+    /// log.
     unreported_drop: Option<Epoch>,
     /// The latest epoch that this node has flushed to disk. Reports to the epoch log wait for that flush, so that a
     /// power cut can't undo a reported epoch.
     durable: Epoch,
     flushing: bool,
-    /// The last disk job submitted before the latest ring change began or ended. All writes accepted until then have
-    /// this job id or a lower one.
+    /// The id of the newest disk job at the moment when a ring change last began or ended. Once this job is done, all
+    /// writes accepted before that moment are done.
     change_barrier: JobId,
-    /// This node's partitions in the current or next ring, each with the lowest replication factor that makes it an
-    /// owner.
+    /// The partitions that this node owns in the current or next ring. Each value is the lowest replication factor at
+    /// which this node owns the partition.
     owned: BTreeMap<PartitionId, u8>,
     /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
@@ -121,8 +123,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The last disk job submitted before this node's most recent loss of ownership. The search for unowned records
-    /// waits for this job, so that the search sees all writes.
+    /// The id of the newest disk job at the moment when this node last lost a partition. The search for records to hand
+    /// over waits for this job, and so sees all earlier writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next proposal to the epoch log.
@@ -173,8 +175,8 @@ impl Node {
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
-            // A move progresses separately for each replication factor. Report the progress of the factor with the most
-            // owners left to compare.
+            // Keyspaces with different replication factors move separately. Report the group of keyspaces that has the
+            // most owners left to compare with.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, Way::In, &one.progress, worst.0, worst.1)
         });
@@ -199,8 +201,8 @@ impl Node {
         self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
 
-    /// The old owners to fetch a partition from, in one group for each replication factor. Each group comes with the
-    /// number of owners needed to intersect every write quorum.
+    /// Returns the old owners to fetch a partition from, grouped by replication factor. Each group also has the number
+    /// of owners to fetch from. That number overlaps every write quorum, so the fetch misses no write.
     fn moves_sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
@@ -213,16 +215,16 @@ impl Node {
             let old = self.state.owners(partition, n);
             let others = old.iter().copied().filter(|owner| *owner != self.me);
             let owners: Vec<NodeId> = others.filter(|owner| self.state.has_living(*owner)).collect();
-            // If the replication factor changes, this node may itself be an old owner. It then needs one other owner
-            // fewer.
+            // This node may itself be an old owner if the replication factor changes. Its own copy then counts as one
+            // of the needed sources.
             let needed = usize::from(n + 1 - w) - usize::from(old.contains(&self.me));
             (owners.clone(), needed.min(owners.len()))
         };
         least.into_iter().map(group).collect()
     }
 
-    /// Returns the partition's owners at replication factor `copies`, and the number of owners that must receive this
-    /// node's records. Only then may this node delete the records.
+    /// Returns the targets of a handover: the partition's owners at replication factor `copies`. Also returns how many
+    /// of them must receive the records before this node may delete its copy.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -261,7 +263,7 @@ impl Node {
         }
         self.moves.owned = owned;
         self.moves_update_copies(now);
-        // Cancel the handover of records that this node owns again, unless it has already started to delete them.
+        // If this node owns records again, cancel their handover. A deletion that has already started continues.
         let Moves { owned, outs, kept, .. } = &mut self.moves;
         let is_left = |partition: &PartitionId, out: &mut Outgoing| {
             if out.progress.phase == Phase::Dropping {
@@ -276,8 +278,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Restarts the handovers and the search for unowned records if a keyspace's replication factor has changed.
-    /// Running deletions continue: [`KeyspaceFilter`] limits them to keyspaces that were handed over.
+    /// If a keyspace's replication factor has changed, restarts all handovers and the search for records to hand over.
+    /// Running deletions can continue safely: [`KeyspaceFilter`] lets them delete only keyspaces that were handed over.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -349,8 +351,8 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// The epoch that this node must make durable before it acknowledges the end of a ring change or the drop of a
-    /// keyspace.
+    /// Returns the epoch to flush to disk, if any. This node may acknowledge the end of a ring change, or a keyspace
+    /// drop, only after that flush.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -412,7 +414,8 @@ impl Node {
             self.move_job(step, JobPurpose::Flush { change: self.moves.change, partition }, MoveWork::Flush);
             return;
         }
-        // Rotate the candidates, so that one failing owner does not block the fetch: any of them will do.
+        // Any of these owners can supply the partition. Vary their order, so that one failing owner can't block the
+        // fetch.
         let offset = self.serial.last() as usize % missing.len();
         missing.rotate_left(offset);
         self.compare_with(step, partition, missing, Purpose::Fetch);
@@ -508,8 +511,8 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // The receiver also owns the partition at every higher replication factor, so the handover counts
-                    // for those factors too.
+                    // Count the handover for all higher replication factors too. An owner at one factor is also an
+                    // owner at every higher factor.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));

@@ -54,8 +54,8 @@ pub struct ScrubStats {
     pub unreadable: u64,
     /// Damaged records that were restored from the other owners.
     pub restored: u64,
-    /// Damaged records that are not served again yet. They wait for the other owners to respond, or for writes in
-    /// flight to those owners to end.
+    /// The number of damaged records that this node can't serve yet. The repair of each record waits for responses from
+    /// the other owners, or for in-flight writes to reach them.
     pub waiting: u64,
 }
 
@@ -68,11 +68,11 @@ enum Action {
     Fetch { tag: Tag, owners: BTreeSet<NodeId>, key: Key },
     /// Compares a partition with each other owner, as soon as that owner is reachable.
     Compare(PartitionId),
-    /// Compares a partition with each other owner, and restarts its running comparisons. Those may already have passed
-    /// the damaged records.
+    /// Compare the partition with each other owner. Restart its running comparisons, which may already be past the
+    /// damaged records.
     CompareAgain(PartitionId),
-    /// Hand over and delete a partition's records that this node does not own, in keyspaces with replication factor
-    /// `copies`. Scrub must request this: the regular search for unowned records uses the digests, which omit damaged
+    /// Hand over and then delete this node's leftover records of a partition. Applies to keyspaces with replication
+    /// factor `copies`. Only scrub finds damaged leftovers: the regular search uses the digests, which omit damaged
     /// records.
     HandOver { partition: PartitionId, copies: u8 },
 }
@@ -104,13 +104,14 @@ struct Distrust {
     retry_at: MonoUs,
 }
 
-/// A record that was restored from other owners while a write acknowledged here may still have been in flight to them.
-/// This node does not serve the record until it has been compared again. [`crate::replica::scrub`] stores that mark.
+/// A record that was restored from other owners, but may be incomplete. A write that this node acknowledged may not
+/// have reached those owners yet. So this node serves the record only after another comparison with them.
+/// [`crate::replica::scrub`] marks such records on disk.
 #[derive(Debug)]
 struct Restored {
     key: Key,
-    /// The time by which all writes that were in flight when the record was restored have ended. [`MonoUs::MAX`] until
-    /// this node knows its partitions.
+    /// The time from which the restored record can be verified. By then, all writes in flight during the restore have
+    /// ended. [`MonoUs::MAX`] until this node knows its partitions.
     writes_end: MonoUs,
     /// Whether the verification of the restored record has started. A comparison with the other owners verifies that
     /// the record lacks no write.
@@ -139,7 +140,7 @@ pub(crate) struct Scrubber {
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
     restored: VecDeque<Restored>,
-    /// Restored records that are known to lack no write, but that the store still lists as unverified.
+    /// Restored records that passed verification. Their "unverified" marks must still be removed from the store.
     complete: Vec<Key>,
     faults: Faults,
     stats: ScrubStats,
@@ -158,18 +159,20 @@ impl Scrubber {
         self.distrusted.get(&place.partition).is_some_and(|distrust| distrust.buckets.contains(&place.bucket))
     }
 
-    /// Whether this record can be read, but may lack a write that this node had acknowledged.
+    /// Whether this record is readable but possibly outdated: a repair may have lost a write that this node
+    /// acknowledged.
     pub(crate) fn may_lack_writes(&self, key: &Key) -> bool {
         self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether any record may lack a write that this node had acknowledged. The predicate `is_there` selects the keys
-    /// to check.
+    /// Whether any selected record may be missing a write that this node acknowledged. The predicate `is_there` selects
+    /// the records by key.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
 
-    /// Whether any record of this partition may lack a write that this node had acknowledged, or can't be read.
+    /// Whether this partition may be incomplete on this node. A record may be unreadable, or may be missing a write
+    /// that this node acknowledged.
     pub(crate) fn may_lack_writes_in(&self, partition: PartitionId, partition_bits: u8) -> bool {
         let is_there = |key: &Key| key.place(partition_bits).partition == partition;
         self.distrusted.contains_key(&partition)
@@ -315,8 +318,8 @@ impl Scrubber {
         }
     }
 
-    /// Advances a full scrub to `next_bucket`, or to the next partition if that is `None`. Returns `None` when all
-    /// partitions are scanned.
+    /// Returns the next position of a full scrub, or `None` after the last partition. The position is `next_bucket` if
+    /// given, and otherwise the start of the next partition.
     fn pass_after(&self, pass: Pass, next_bucket: Option<u16>) -> Option<Pass> {
         if let Some(bucket) = next_bucket {
             return Some(Pass { next: Place { bucket, ..pass.next }, ..pass });
@@ -368,8 +371,8 @@ impl Scrubber {
 }
 
 impl Scrubber {
-    /// Starts to compare a corrupt bucket's partition with all other owners. Until the comparisons end, versions from
-    /// those owners replace this node's versions in the bucket.
+    /// Starts to repair a corrupt bucket by comparing its partition with all other owners. Until the comparisons end,
+    /// the other owners' versions replace the local versions in that bucket.
     fn distrust(&mut self, node: &NodeContext<'_>, place: Place) -> Action {
         let new = || Distrust { buckets: BTreeSet::new(), owners_left: BTreeSet::new(), retry_at: node.now.mono_us };
         let distrust = self.distrusted.entry(place.partition).or_insert_with(new);
@@ -379,8 +382,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Records a new attempt to compare a partition that has corrupt data. The attempt covers the owners left from the
-    /// previous attempt, or all other owners if none are left.
+    /// Notes another attempt to repair a corrupt partition by anti-entropy. The attempt continues with the owners that
+    /// are not compared yet. If there are none, it starts over with all other owners.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;

@@ -12,8 +12,8 @@ struct Arc {
     cost: i64,
 }
 
-/// The fewest replicas that must move to turn `old` into any ring that is spread over zones and gives each node as many
-/// replicas as `new`.
+/// Computes the fewest replica moves that could rebalance the ring `old`. The resulting ring must be spread over zones.
+/// Each node must end up with the same number of replicas as in the ring `new`.
 pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     let index = |node: &NodeId| layout.nodes.binary_search(node).ok();
     let rows = |ring: &Ring| -> Vec<Vec<usize>> {
@@ -29,8 +29,8 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Finds a cycle of replica reassignments that saves moves, and keeps each node's replica count and the spread over
-/// zones. Each step is (partition, node, whether the node becomes an owner).
+/// Finds a cycle of replica reassignments that reduces the number of moves. The cycle preserves each node's replica
+/// count and the spread over zones. Each step is (partition, node, whether the node becomes an owner).
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);

@@ -54,10 +54,11 @@ impl Demands {
 }
 
 impl Node {
-    /// Whether a comparison may leave the queue, either to start or to fail because the other owner is unreachable.
+    /// Whether a queued comparison can be taken from the queue. If the other owner is unreachable, the answer is yes,
+    /// so that the comparison can fail.
     ///
-    /// A comparison stays queued while its partition is being purged, or is being compared with the same owner. Both
-    /// waits are short.
+    /// Otherwise the comparison waits for a tombstone purge of its partition, and for a running comparison of the same
+    /// pair. Both waits are short.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

@@ -45,8 +45,8 @@ impl MissedWrites {
 }
 
 impl Node {
-    /// For each other owner, the number of shared partitions that need a comparison because of missed writes that no
-    /// hint covers.
+    /// Returns, for each other owner, the number of partitions that await repair by anti-entropy. A partition counts if
+    /// a write was missed and no hint was stored for that write.
     #[must_use]
     pub fn needs_comparison(&self) -> BTreeMap<NodeId, u32> {
         let due = self.anti_entropy.missing.due.iter().filter(|(_, due)| !due.is_empty());

@@ -97,7 +97,8 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::RingMismatch));
         }
         let shared = self.copies_shared_with(range.partition, peer);
-        // Accept a handover from a former owner only if this node owns the partition in all the compared keyspaces.
+        // A former owner may hand a partition over to this node. This node must then own the partition in every
+        // keyspace that the handover includes.
         let hands_over = || {
             let mine = self.state.copies_at(self.me, range.partition);
             range.age == Age::Any && mine.is_some_and(|mine| mine <= range.copies_min)
@@ -105,7 +106,8 @@ impl Node {
         if shared != Some(range.copies_min) && !hands_over() {
             return Some(SyncAnswer::Refused(SyncRefused::NotOwner));
         }
-        // Both owners must have purged up to the same epoch, or one would send purged records back to the other.
+        // Both owners must have purged tombstones up to the same epoch. Otherwise the comparison would bring purged
+        // records back.
         let same_purge =
             shared != Some(range.copies_min) || self.comparable_epoch(range.partition) == Some(range.purged);
         if !same_purge || !self.has_closed(range.closed) {

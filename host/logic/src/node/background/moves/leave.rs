@@ -17,8 +17,10 @@ use core::mem::take;
 /// How often the node checks its free disk space while it retains handed-over partitions.
 const SPACE_CHECK_US: MonoUs = 1_000_000;
 
-/// Partitions that were handed over and are in their retention period. A node may retain thousands for a long time.
-/// They are stored apart from active moves, which the node iterates over at every step.
+/// Partitions that this node has handed over but still keeps on disk for the retention period.
+///
+/// There may be thousands for a long time. So they are separate from the active moves, which the node scans at every
+/// step.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     outs: BTreeMap<PartitionId, Outgoing>,
@@ -37,7 +39,7 @@ impl Kept {
         self.outs.retain(stays);
     }
 
-    /// When a retention period may end or the free space must be checked, whichever is first.
+    /// The time of the next task for retained partitions: ending a retention period, or checking the free disk space.
     pub(super) fn wake(&self) -> Option<MonoUs> {
         (!self.outs.is_empty()).then_some(self.until.min(self.check_at))
     }
@@ -46,7 +48,7 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.check_at) = (until, now);
         }
-        // After a failed deletion, a handed-over partition keeps its old deadline and gets no second retention period.
+        // Keep an existing deadline. A partition whose deletion failed must not get a second retention period.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
@@ -90,8 +92,8 @@ impl Moves {
 }
 
 impl Node {
-    /// Finds the lowest replication factor whose handover of the partition has reached too few owners. Returns that
-    /// factor, and the owners that still lack this node's records.
+    /// Returns the partition's next unfinished handover: a replication factor, and the owners that still lack this
+    /// node's records. Lower replication factors come first.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -104,8 +106,8 @@ impl Node {
     /// after a reverted change, it fetches only newer writes.
     pub(super) fn moves_retain(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let (now, keep) = (step.now.mono_us, self.limits.move_keep_ms * 1_000);
-        // Each node adds its own jitter of up to 25%. A drop keeps the storage engine busy, and a quorum needs nodes
-        // that are not busy.
+        // Add up to 25% of jitter per node, so that nodes delete partitions at different times. A deletion keeps the
+        // storage engine busy, and would slow down quorums if all owners ran one at once.
         let jitter = self.seed % (keep / 4).max(1);
         if let Some(out) = self.moves.outs.remove(&partition) {
             self.moves.kept.keep(now, partition, now + keep + jitter, out);
@@ -138,8 +140,8 @@ impl Node {
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
-        // Drop nothing until the stored partitions are listed. Since a partition's handover, this node may have stopped
-        // owning that partition in further keyspaces.
+        // Delete nothing until this node has listed the partitions on its disk. A partition that was handed over
+        // earlier may now have more keyspaces to hand over.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
         if !is_known || is_busy || self.is_departing() {
@@ -178,21 +180,21 @@ impl Node {
         self.move_job(step, JobPurpose::Drop(partition), MoveWork::Drop { partition, only, after });
     }
 
-    /// Handles the end of a partition drop. The drop deleted either the whole partition, or only the keyspaces whose
-    /// replication factor is too low for this node to be an owner.
+    /// Runs after this node has deleted its records of a partition. The deletion covered either all keyspaces, or only
+    /// those in which this node is no longer an owner.
     pub(super) fn dropped(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // This node may already own the deleted partition again. Anti-entropy can compare the partition only after
-            // a purge has stored the partition's GC watermark.
+            // Run a tombstone purge, which stores the partition's GC watermark. This node may already own the deleted
+            // partition again, and anti-entropy needs that watermark.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // List the stored partitions again. Either a running listing may still include the deleted partition, or
-            // this node stopped owning further keyspaces during the deletion.
+            // List the partitions on disk again, for one of two reasons. A running listing may still include the
+            // deleted partition. Or this node lost ownership in more keyspaces during the deletion.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {

@@ -11,7 +11,8 @@ use core::mem::take;
 /// The progress of deleting the records of dropped keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// The number of dropped keyspaces when their deletion was last scheduled. A higher count schedules it again.
+    /// The number of dropped keyspaces seen so far. When the cluster reports more, this node schedules another
+    /// deletion.
     dropped: u32,
     /// When to delete the next batch of records of dropped keyspaces; `None`: no deletion is scheduled.
     at: Option<MonoUs>,

@@ -213,7 +213,7 @@ fn narrowing() -> (TestCluster, Vec<Key>) {
     (cluster, keys)
 }
 
-/// Completes the pending disk jobs that drop partitions. If `all` is false, node 4's job reports that records remain.
+/// Completes the pending disk jobs that delete partitions. If `all` is false, node 4's deletion is only partly done.
 fn complete_drops(cluster: &mut TestCluster, all: bool) {
     for (node, partition, mut done) in core::mem::take(cluster.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -425,7 +425,7 @@ fn lowering_n_drops_surplus_copies_and_raising_n_fetches_them_again() {
     for i in 0..KEYS {
         (1..=3).for_each(|id| cluster.write(id, &name(i), 10 + i));
     }
-    // Send the cluster state to all nodes, so that their digests know each keyspace's replication factor.
+    // Send the cluster state to all nodes. Their digest tables need each keyspace's replication factor.
     cluster.publish_state();
     for n in [2, 3, 1, 3] {
         alter(&mut cluster, LWW, n);
