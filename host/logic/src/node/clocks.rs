@@ -8,7 +8,7 @@ use crate::cluster::{Member, MemberState};
 use crate::model::id::NodeId;
 use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
 
-/// The node id modulo this number is added to a timestamp, so that concurrent coordinators pick different ones.
+/// Each node adds `node id % NODE_SLOTS` to a timestamp, so that concurrent coordinators pick different timestamps.
 const NODE_SLOTS: u64 = 16;
 /// The number of distinct timestamps that one node can issue within a millisecond.
 const PER_MS: u64 = (1 << 16) / NODE_SLOTS;
@@ -40,7 +40,8 @@ impl Node {
         self.clock.observe(clock.hybrid, now, ahead_max_ms);
     }
 
-    /// Whether a peer's wall clock is too far ahead, or unknown. A peer that seems behind may only have a slow link.
+    /// Whether a peer's wall clock is too far ahead, or unknown. A clock that seems behind is tolerated, because
+    /// network delay has the same effect.
     fn is_ahead(&self, now: Now, peer: NodeId) -> bool {
         let offset_ms = self.peers.get(&peer).and_then(|peer| peer.clock_offset_now(now));
         offset_ms.is_none_or(|offset_ms| offset_ms > self.limits.clock_offset_max_ms as i64)
@@ -48,8 +49,8 @@ impl Node {
 
     /// Whether a peer's write must be refused because its timestamp is in the future.
     ///
-    /// A future timestamp is accepted if the peer's wall clock is not ahead. In that case the timestamp stems from an
-    /// earlier write, after which the wall clocks were set back.
+    /// A future timestamp is accepted from a peer whose wall clock is within the limit. Such timestamps occur after the
+    /// wall clocks were set back, because a write must still exceed earlier timestamps.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
@@ -78,22 +79,21 @@ impl Node {
 
     /// Issues the timestamp of a new write. It is greater than `above`.
     pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
-        // This node has promised tombstone GC a lower bound for new timestamps. The bound holds even if it is in the
-        // future.
+        // Stay above the minimum timestamp that this node has promised to tombstone GC, even if that is in the future.
         self.clock.advance_to(self.promised_clock());
-        // Add an offset per node, so that coordinators that overwrite a version concurrently get different timestamps.
+        // Add a per-node offset. Two coordinators that overwrite the same version then get different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
-        // Ignore this node's wall clock if it is skewed. The clock may have been set after the write passed the skew
-        // check.
+        // Ignore this node's wall clock if it is skewed. The write has passed a skew check, but the clock may have
+        // jumped since.
         let wall_ms = if self.clock_off(now).is_none() { now.wall_ms } else { 0 };
         let written = self.clock.tick(Now { wall_ms, ..now });
         if written > above {
             return written;
         }
-        // The new timestamp must exceed `above`, which is too far ahead for this node's clock to follow. So only this
-        // key's timestamp jumps ahead. Hints of different keys can have equal dots, so a serial number in the timestamp
-        // keeps their ids distinct.
+        // The timestamp must exceed `above`, but the node's clock may not jump that far ahead. So compute a timestamp
+        // for this write only. Add a serial number, to keep hint ids unique even if hints for different keys have equal
+        // dots.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

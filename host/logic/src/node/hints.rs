@@ -22,7 +22,7 @@ use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The partitions in which owners lack writes whose hints were dropped. Anti-entropy must repair them.
+/// The partitions that need anti-entropy because this node dropped hints for them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NeedsSync {
     /// For each dropped hint: the owner that missed the write, the partition, and the epoch of the write.
@@ -31,7 +31,8 @@ pub struct NeedsSync {
     pub everything: bool,
 }
 
-/// The minimum size of a batch of hints for a busy owner, so that hints that are always refused don't block others.
+/// A batch of hints for a busy owner never shrinks below this size. In a smaller batch, a few hints that always fail
+/// could block the rest.
 const WINDOW_MIN: usize = 8;
 
 /// The state of hint delivery to one owner.
@@ -85,11 +86,12 @@ struct HintQueue {
     pause: bool,
     /// The number of unfinished jobs that add or remove hints.
     changing: usize,
-    /// Hints were added after the last disk read of hints started, so that read may have missed them.
+    /// Whether new hints were stored since the last disk read of hints began. That read may have missed the new hints.
     grown: bool,
     /// The owner refused a hint of the current batch with `Busy`.
     busy: bool,
-    /// The reduced number of hints per batch for an owner that was busy recently. Zero means no reduction.
+    /// A smaller batch size for hint delivery, used after the owner answered that it is busy. Zero: use the normal
+    /// size.
     window: usize,
 }
 
@@ -193,15 +195,13 @@ impl Node {
     /// Stores a hint for each owner that neither acknowledged a finished write nor refused it permanently.
     pub(crate) fn create_hints(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        // A write that failed without any acknowledgement leaves no hints, unless it timed out and so may have
-        // succeeded.
+        // Store hints only if the write was acknowledged at least once, or timed out and so may have succeeded.
         let unacked = op.holders() == 0 && ending != Ending::Deadline;
         if unacked || op.lacks_dot() || op.owners_needing_hints().next().is_none() {
             return;
         }
         let (key, version, superseded) = (op.key.clone(), op.version.clone(), op.superseded.clone());
-        // This node needs no hint for itself while its local write is unanswered, because that write will still
-        // complete.
+        // Skip the hint for this node itself while the local write is pending. The local write will still complete.
         let still = op.unanswered().any(|o| o == self.me);
         // A removed member gets no hint, because the cleanup of its hints may already have run.
         let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
@@ -315,8 +315,8 @@ impl Node {
         }
     }
 
-    /// Adds the hints that were found on disk at startup to the totals. The scan ran before any new hint was stored, so
-    /// none counts twice.
+    /// Adds the hints that the startup scan found on disk to the totals. The scan precedes all new hints, so each hint
+    /// counts once.
     fn hints_counted(&mut self, step: &mut Step<'_>, counts: BTreeMap<NodeId, HintCount>) {
         self.hints.count_state = CountState::Done;
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {
@@ -330,8 +330,8 @@ impl Node {
         self.reconcile_hints(step);
     }
 
-    /// Counts the stored hints once after startup, and removes the hints for members that have left. Hints that counted
-    /// towards a sloppy quorum are delivered first.
+    /// Counts the stored hints once after startup, and removes the hints for former members. The removal waits until
+    /// the hints that counted towards a sloppy quorum are delivered.
     pub(crate) fn reconcile_hints(&mut self, step: &mut Step<'_>) {
         if self.hints.count_state == CountState::NotStarted {
             self.hints.count_state = CountState::Running;

@@ -6,11 +6,12 @@ use crate::protocol::job::{Done, JobId, Outcome};
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::BTreeMap;
 
-/// Only values above this size count towards the memory limit of disk jobs. The limit on the number of jobs bounds the
-/// memory of smaller values.
+/// Only values above this size count towards the memory limit of disk jobs. Smaller values need no accounting, because
+/// the number of jobs is limited.
 const LARGE_BYTES: usize = 4 << 10;
 
-/// The part of the node that waits for a disk job. Hinted handoff tracks and limits its disk jobs separately.
+/// Identifies which part of the node gets the outcome of a disk job. Hinted handoff has no variant here, because it
+/// tracks and limits its own jobs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobFor {
     /// An operation that this node coordinates, or a read repair.
@@ -104,8 +105,8 @@ impl Node {
             self.log_change(step, key);
         }
         let origin = self.jobs.remove(job);
-        // No origin is recorded for a job that has already ended, or for a job of hinted handoff, which tracks its own
-        // jobs.
+        // `origin` names the requester of the job. It is `None` if the job has already ended, and for the jobs of
+        // hinted handoff, which are tracked separately.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);

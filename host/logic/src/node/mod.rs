@@ -75,13 +75,13 @@ pub use stats::{Cause, HintDropped, Load, Stats};
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     pub me: NodeId,
-    /// A random id, chosen each time the node starts. The epoch log grants each incarnation to one boot id.
+    /// A random id for this run of the node. The epoch log uses it to give each incarnation number to only one run.
     pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
     /// Seed of all randomness.
     pub seed: u64,
-    /// Keys that scrub restored and has not yet compared with the other owners, from [`crate::replica::scrub::unsure`].
+    /// The keys of restored records that anti-entropy has yet to verify. Loaded by [`crate::replica::scrub::unsure`].
     pub unverified: Vec<Key>,
 }
 
@@ -141,8 +141,7 @@ pub(crate) enum Kind {
     },
 }
 
-/// The normal pause before a retry is divided by this number after a short-lived failure, such as a peer that is busy
-/// or in another epoch.
+/// Divides the normal retry delay after a transient failure. Examples: the peer is busy, or is in another epoch.
 const SHORT_RETRY_DIVISOR: u64 = 8;
 
 /// One member of the cluster, as a deterministic state machine without I/O.
@@ -396,8 +395,8 @@ impl Node {
         for (from, message) in core::mem::take(&mut self.early) {
             self.serve_peer(step, from, message);
         }
-        // Restart only the operations that wait for an epoch that this node has reached. Owners would refuse the other
-        // operations again.
+        // Restart the operations that were waiting for the current epoch or an earlier one. Owners would still refuse
+        // the operations that wait for a later epoch.
         let reached = self.awaiting_epoch.extract_if(.., |_, epoch| *epoch <= self.state.epoch);
         for (tag, _) in reached.collect::<Vec<_>>() {
             self.restart_op(step, tag);
@@ -420,7 +419,7 @@ impl Node {
         self.watch_tick(step.now.mono_us);
         self.hints_tick(step);
         self.scrub_tick(step);
-        // With many partitions anti-entropy always has work due, so moves and tombstone GC go first.
+        // Run partition moves and tombstone GC first. With many partitions, anti-entropy would otherwise starve them.
         self.moves_tick(step);
         self.gc_tick(step);
         self.sync_tick(step);

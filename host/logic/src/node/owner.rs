@@ -37,7 +37,8 @@ impl Node {
             .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
         {
             RingMatch::Same => {}
-            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes the coordinator retry.
+            // The coordinator may have used an outdated ring. Answer `StaleEpoch`, so that it retries with the new
+            // ring.
             RingMatch::Unknown => return self.decline(step, from, &message, None),
             RingMatch::Other => {
                 self.record_fork(from);
@@ -60,8 +61,8 @@ impl Node {
                         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
                         return;
                     }
-                    // This node may have had the partition or the keyspace in the coordinator's older epoch.
-                    // `StaleEpoch` makes the coordinator retry.
+                    // The coordinator is in an older epoch, in which this read may have been valid. Answer
+                    // `StaleEpoch`, so that the coordinator retries.
                     Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.state.epoch => {
                         ReadOutcome::StaleEpoch { current: self.state.epoch }
                     }
@@ -121,8 +122,8 @@ impl Node {
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
-            // This node may have had the partition or the keyspace in the coordinator's older epoch. `StaleEpoch` makes
-            // the coordinator retry.
+            // The coordinator is in an older epoch, in which this read may have been valid. Answer `StaleEpoch`, so
+            // that the coordinator retries.
             Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
             Err(refused) => PageOutcome::Refused(refused),
         };
@@ -148,8 +149,8 @@ impl Node {
         } else {
             let current = self.state.epoch;
             self.admit(&write.key).map_err(|refused| match refused {
-                // This node may have had the partition or the keyspace in the coordinator's older epoch. `StaleEpoch`
-                // makes the coordinator retry.
+                // The coordinator is in an older epoch, in which this write may have been valid. Answer `StaleEpoch`,
+                // so that the coordinator retries.
                 Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
                     WriteOutcome::StaleEpoch { current }
                 }
@@ -172,8 +173,8 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // A client's write has already passed the epoch check, so tombstone GC can only object to its timestamp. The
-        // coordinator can retry with a later timestamp.
+        // For a client's write, the epoch was already checked, so only the timestamp can be too old. The coordinator
+        // can retry with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -234,8 +235,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // A version without a dot is this node's own new write. The hybrid logical clock has just advanced for that
-        // write, so the clock reading is unique and can seed the dot.
+        // Only a new write that this node coordinates lacks a dot. The hybrid logical clock has just ticked for this
+        // write, so its reading is a unique basis for the dot.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -272,7 +273,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) superseded: Context,
     /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
     pub(crate) fresh: bool,
-    /// A majority of the replicas has stored this write, so an owner merges it even if the stored version is newer.
+    /// Set once a majority of the replicas has stored the write. The owner then accepts the write even if it has a
+    /// newer version.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.

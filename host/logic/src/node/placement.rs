@@ -31,8 +31,8 @@ pub(crate) struct RingDigests {
 pub(crate) enum RingMatch {
     /// The coordinator and this node use the same ring.
     Same,
-    /// The two rings differ, but this process never saw the coordinator's epoch. So it is unknown whether a node has
-    /// diverged.
+    /// The coordinator's ring differs from this node's, possibly because of a normal ring change. This process never
+    /// saw the coordinator's epoch, so it can't check.
     Unknown,
     /// Two nodes have different rings in the same epoch, so one of them has diverged from the epoch log.
     Other,
@@ -137,8 +137,8 @@ impl Node {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // Also check the epoch in which the read started. After a reconnect the read is resent with the current
-            // epoch, but it still counts the answers from its starting epoch.
+            // A read must also restart if its starting epoch is too old. A reconnect resends the read with the current
+            // epoch, but the answers from the starting epoch still count.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

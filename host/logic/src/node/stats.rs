@@ -65,8 +65,8 @@ pub struct Load {
 pub enum HintDropped {
     /// The stored hints reached their size limit, or the hint jobs reached their count limit.
     NoSpace,
-    /// The local store refused the hint. Also used if this node is the hint's owner, and its store refused the hinted
-    /// write.
+    /// The local store refused to store the hint. For a hint addressed to this node itself, the store may instead have
+    /// refused the write in the hint.
     Store,
     /// The stored hint is corrupt.
     Damaged,

@@ -90,8 +90,8 @@ pub enum Unpacked {
     Whole,
     /// The stored bytes are corrupt, or were encoded for a different key of the store.
     Damaged,
-    /// The value is marked as encoded with another encryption key or format. It is treated as corrupt, but counted
-    /// separately.
+    /// The value was written with another encryption key or format. The store treats the value as corrupt, but counts
+    /// this case separately.
     Foreign,
 }
 

@@ -34,8 +34,8 @@ pub trait DataTypes: Send + Sync {
     /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
-    /// Attributes a failed operation to its key hash and its connection ([`Request::connection`]). Failures of a single
-    /// client or key must not get the plugin stopped (quarantined) for all others.
+    /// Records which key and which client connection ([`Request::connection`]) caused a plugin failure. One bad client
+    /// or key must not get the plugin quarantined (stopped) for all clients.
     ///
     /// [`Request::connection`]: crate::protocol::request::Request::connection
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}

@@ -79,7 +79,8 @@ impl Role {
         matches!(self, Self::Resolver | Self::WriteMerger)
     }
 
-    /// Whether the plugin is a resolver that needs the values of siblings. A read waits for it if the owners differ.
+    /// Whether the plugin is a resolver that needs the values of siblings. If owners return different versions, the
+    /// read then waits for the plugin.
     #[must_use]
     pub const fn sees_values(self) -> bool {
         matches!(self, Self::ReadMerger | Self::WriteMerger)
@@ -200,8 +201,8 @@ pub trait Resolve: Send + Sync {
     /// failure never discards a version.
     fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
 
-    /// Whether this node has a working copy of the plugin. If not, the node keeps all versions and skips anti-entropy,
-    /// which would only find differences that the missing plugin causes.
+    /// Whether this node has a working copy of the plugin. Without the plugin, the node keeps all siblings and skips
+    /// anti-entropy. Its unresolved records would always differ from those of the other owners.
     fn has(&self, resolver: ResolverHash) -> bool;
 
     /// Merges siblings by their values, for an owner to store or for a read to return. The call may be slow, so it

@@ -34,8 +34,8 @@ pub enum Answer {
         versions: Vec<Version>,
         /// In causal keyspaces: the context of this read.
         context: Option<Context>,
-        /// The latest timestamp that the read saw, tombstones included, for the session token. Zero if a plugin merges
-        /// the values.
+        /// The latest timestamp among the versions read, including tombstones. It goes into the client's session token.
+        /// Zero if a plugin merges the values.
         latest: Hlc,
     },
     /// A CRDT operation succeeded on a write quorum of owners and, for a sloppy quorum, fallback nodes.
@@ -46,8 +46,8 @@ pub enum Answer {
         acks: u8,
         /// The number of fallback nodes that stored a hint.
         hints: u8,
-        /// The data type's reply. `None`: the data type returned none, or this is a retry and the original reply is
-        /// unknown.
+        /// The result that the data type plugin returned for the operation. `None` if the plugin returned nothing, or
+        /// if a retry could not recover the original result.
         reply: Option<Bytes>,
     },
     /// The result of a query on a data type.

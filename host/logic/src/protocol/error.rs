@@ -97,7 +97,7 @@ pub enum OpError {
         runs(.nodes), names(.nodes)
     )]
     NotUpgraded { nodes: Vec<NodeId> },
-    /// The owners that answered in time have only versions older than one that the session has seen.
+    /// The session has already seen a newer version than any owner returned before the deadline.
     #[error(
         "no owner that answered in time has the version of this key that the session has seen; nothing was changed. \
          Try again when all owners are up, or read an older version without the session token"

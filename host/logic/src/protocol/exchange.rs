@@ -34,15 +34,14 @@ pub enum SyncAsk {
     /// Sends records that the other owner may lack, and requests records that the sender lacks.
     Repair {
         range: Range,
-        /// The hash seed of this anti-entropy session, with which the fingerprints of the requested records were
-        /// computed.
+        /// The hash seed of this anti-entropy session. The fingerprints in `wants` were computed with this seed.
         nonce: u64,
         /// Records that the receiving owner may lack.
         records: Vec<(Key, Record)>,
         /// The fingerprints (hashes) of the records that the sender lacks and requests.
         wants: Vec<Prints>,
-        /// Resumes a transfer: in the first requested bucket, skip all storage keys up to and including this one.
-        /// Empty: skip none.
+        /// The storage key after which an interrupted transfer resumes, within the first requested bucket. Empty: start
+        /// at the beginning.
         after: Bytes,
     },
     /// Requests all records of the hash buckets in which the sender has no records.
@@ -64,8 +63,8 @@ pub enum SyncAnswer {
     Drift,
     /// The owners' root digests differ. Contains the low 64 bits of the digest of each hash bucket of the partition.
     Digests(Vec<u64>),
-    /// The hashes of the answering owner's records, for those parts of the buckets in which the two owners' digests
-    /// differ.
+    /// One hash for each of the answering owner's records. The lists cover only the slices (parts of hash buckets) in
+    /// which the two owners differ.
     Lists {
         /// One list of record hashes for each bucket in which the owners differ.
         lists: Vec<List>,
@@ -94,8 +93,8 @@ pub enum SyncRefused {
     /// The answering owner has reached its limit of concurrent anti-entropy requests.
     #[error("it is busy with other comparisons")]
     Busy,
-    /// The answering owner has records of a later epoch than the compared one, and no digests that exclude those
-    /// records.
+    /// The answering owner can't compute digests for the requested epoch. Its digests already include records of a
+    /// later epoch.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
     /// According to the answering node's ring, one of the two nodes does not own the partition.
@@ -122,7 +121,8 @@ pub struct Sketch {
 /// Anti-entropy divides a hash bucket into at most 2^12 slices. Their digests then take 32 KiB.
 pub const SLICE_BITS_MAX: u8 = 12;
 
-/// The hashes of an owner's records in those slices of a hash bucket whose digests differ from the other owner's.
+/// One hash for each of an owner's records in a hash bucket. The list covers only the bucket's slices in which the two
+/// owners differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
@@ -154,12 +154,15 @@ pub enum Work {
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// Compare the peer's record hashes with the local records, to find the records that either side lacks. If `after`
-    /// is set, as in a partition handover, find only the records that the peer lacks, starting after that storage key.
+    /// Find the records that this node or the peer lacks, by comparing the peer's record hashes with the local records.
+    /// A partition handover sets `after`. The job then starts after that storage key, and finds only what the peer
+    /// lacks.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
-    /// Read the records to send back to the peer. These are the records that the peer requested (`wants`), and those
-    /// that the peer sent (`sent`) if the merged local record differs. In the first requested bucket, start after the
-    /// storage key `after`.
+    /// Read the records to send back to the peer:
+    /// - Each record that the peer requested (`wants`).
+    /// - Each record that the peer sent (`sent`), if the local merge gave a different result.
+    ///
+    /// The read of the first requested bucket starts after the storage key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
     /// Read the records of these hash buckets in order, starting after the storage key `after`. If the flag `whole` is
     /// set, the read fails when it meets a damaged record.
@@ -171,13 +174,14 @@ pub enum Work {
 pub enum Found {
     /// The digest of each hash bucket of a partition. `None`: this node has no digests for the requested epoch.
     Digests(Option<BucketDigests>),
-    /// The finer digests (one per slice) of as many requested buckets as fit into one message, and of at least one.
+    /// One digest for each slice of the requested hash buckets. Covers as many buckets as fit into one message, and
+    /// always at least one bucket.
     Sketches(Vec<Sketch>),
-    /// The hashes of the local records in the slices whose digests differ from the peer's. They are sent as
-    /// [`SyncAnswer::Lists`].
+    /// One hash for each local record, limited to the slices in which this node and the peer differ. The node sends
+    /// these hashes as [`SyncAnswer::Lists`].
     Lists { lists: Vec<List>, covered: u32 },
-    /// The records that the peer lacks, and the hashes of those that this node lacks. If `more` is set, further records
-    /// follow after the storage key `next`.
+    /// The result of comparing records with a peer. `records` are missing on the peer, and `wants` identifies the
+    /// records missing on this node. If `more` is set, the comparison continues after the storage key `next`.
     Differences { records: Vec<(Key, Record)>, wants: Vec<Prints>, more: bool, next: Bytes },
     /// The records to send to the peer, as [`SyncAnswer::Records`].
     Records { records: Vec<(Key, Record)>, more: bool, next: Bytes },

@@ -28,13 +28,14 @@ pub enum Message {
         version: Version,
         /// The dots of the older versions that this write supersedes.
         superseded: Context,
-        /// Set for a client's write, as opposed to a repair. The owner rejects it if the record has a later timestamp.
+        /// True for a client's write, false for a repair. The owner rejects a client's write if the stored record is
+        /// newer.
         fresh: bool,
         /// Set once a majority has stored this client write, which makes its timestamp final. The owner must then merge
         /// the write even if the stored record has a later timestamp.
         ordered: bool,
-        /// The digest of the coordinator's ring in the version's epoch. Only checked for client writes, because a
-        /// repaired version may be older than any known ring.
+        /// The digest of the coordinator's ring in the version's epoch. The owner checks the digest only for client
+        /// writes. A repair may carry a version that is older than any known ring.
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
@@ -95,8 +96,8 @@ pub enum Message {
         request: Request,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: the incarnation of the owner that got the first attempt. An owner that has restarted since has
-        /// lost its deduplication cache, and must not serve the request. Zero: any incarnation may serve the request.
+        /// For a retry: the incarnation that the owner had at the first attempt. If the owner has restarted since, it
+        /// must refuse the retry, because its deduplication cache is lost. Zero: skip this check.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
@@ -163,13 +164,14 @@ pub enum WriteOutcome {
         counter: u64,
         /// The state of the data type after the operation.
         state: Bytes,
-        /// The dots that the new version supersedes: all versions in the local store and in the quorum read.
+        /// The dots that the new version supersedes. They cover all versions from the local store and from the quorum
+        /// read.
         superseded: Context,
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
-    /// The answer to [`Message::Dedup`]: the dot of a version that contains the operation, and the owner's record.
-    /// `None`: the owner has no deduplication entry for the operation.
+    /// The answer to [`Message::Dedup`]. If the owner has applied the operation, holds the dot of a version that
+    /// includes the operation, and the owner's record. `None`: the owner has no deduplication entry for it.
     DedupAnswer(Option<(Dot, Record)>),
     /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),
@@ -252,8 +254,8 @@ pub enum Refused {
     /// The owner's stored record is corrupt. The owner will restore it from the other owners.
     #[error("its record of the key is damaged")]
     DamagedRecord,
-    /// Tombstone GC no longer admits writes from this write's epoch. All writes of that epoch are already on the
-    /// owners' disks, so this message is a delayed duplicate.
+    /// The write is a delayed duplicate from an old epoch. Tombstone GC has closed that epoch, because all of its
+    /// writes are already on the owners' disks.
     #[error("the write belongs to an epoch that tombstone GC has closed")]
     Closed,
     #[error("its hints for other nodes have reached their limit")]

@@ -26,16 +26,17 @@ use confirm::Confirming;
 
 /// The value of [`TombstoneGc::purge_at`] while a purge job runs.
 const IN_PROGRESS: MonoUs = MonoUs::MAX;
-/// The number of recent epochs for which this node remembers the time (its HLC) at which it entered them.
+/// For this many recent epochs, the node remembers its hybrid logical clock at the start of the epoch.
 const ENTERED_KEPT: usize = 4;
 
-/// Why tombstone GC does not yet list a node as drained: free of writes and hints that are two or more epochs old.
+/// Why tombstone GC still waits for a node to drain. A node is drained once all its writes and hints from two or more
+/// epochs ago are gone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node has restarted since the epoch that tombstone GC needs a report for. The timestamps of the node's writes
-    /// in that epoch are therefore unknown.
+    /// The node can't report its write timestamps for the epoch that tombstone GC waits for. A restart since that epoch
+    /// has erased this information.
     RecentlyStarted,
     /// The node still coordinates writes from the epoch that it has to report, or from an earlier epoch.
     Writes,
@@ -50,8 +51,8 @@ pub enum Undrained {
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// The epoch that the node must next report as drained (no writes or hints left), and the reason for the delay.
-    /// `None`: no report is due.
+    /// The epoch that tombstone GC waits for this node to drain of writes and hints, and the cause of the delay.
+    /// `None`: tombstone GC is not waiting.
     pub undrained: Option<(Epoch, Undrained)>,
     /// The number of partitions whose GC watermark waits for this node to compare them with their other owners.
     pub confirming: u32,
@@ -74,7 +75,7 @@ enum LoadState {
 enum Drain {
     /// The node waits until this time before it checks for writes and hints of old epochs.
     Idle(MonoUs),
-    /// A disk job checks whether this node still stores hints from the epoch that it wants to report as finished.
+    /// A disk job checks for leftover hints, before the node reports an old epoch as drained.
     Checking,
     /// The node has no writes or hints left up to this watermark. It repeats this report until the epoch log applies
     /// it.
@@ -85,8 +86,8 @@ enum Drain {
 enum Task {
     /// Load from disk the watermark up to which each partition was purged.
     LoadWatermarks,
-    /// Mark this epoch as closed: this node refuses late writes of the epoch, and has finished the writes accepted
-    /// earlier.
+    /// Mark this epoch as closed. The node has finished all writes that it accepted for the epoch, and refuses new
+    /// ones.
     Close(Epoch),
     /// Check whether this node still coordinates writes or stores hints of the watermark's epoch or an earlier epoch.
     Drain(Watermark),
@@ -115,36 +116,37 @@ pub(crate) struct TombstoneGc {
     load_state: LoadState,
     /// The watermark up to which this node has purged each partition.
     purged: BTreeMap<PartitionId, Watermark>,
-    /// Epochs that are closed to late writes, each with the last disk job submitted before the closing. Jobs up to that
-    /// one may still write versions of the epoch.
+    /// Epochs that refuse new writes, but may still have writes in the disk queue. Each entry has the id of the last
+    /// disk job that may write for the epoch.
     closings: VecDeque<(Epoch, JobId)>,
-    /// The latest epoch of which no member has writes or hints left, according to the epoch log.
+    /// The latest epoch that all members have drained of writes and hints, according to the epoch log.
     closed_in_log: Epoch,
-    /// The latest epoch for which this node both refuses late writes and has finished all writes that it accepted
-    /// earlier.
+    /// The latest epoch that this node has closed: all accepted writes of the epoch are finished, and new ones are
+    /// refused.
     closed: Epoch,
     /// The epoch in which this process was granted its incarnation.
     granted: Option<Epoch>,
     /// The latest epochs that this node entered, each with the node's clock at that moment.
     entered: VecDeque<(Epoch, Hlc)>,
-    /// This node has promised tombstone GC to create no timestamp, and to accept no hint, at or below this timestamp.
+    /// This node's promise to tombstone GC: all new writes and all newly accepted hints will exceed this timestamp.
     promised_clock: Hlc,
     drain: Drain,
     undrained_reason: Undrained,
-    /// The last seen value of [`crate::cluster::State::changes`], the number of ring changes begun.
+    /// How many ring changes had begun when this node last checked ([`crate::cluster::State::changes`]).
     changes: u64,
     confirming: BTreeMap<PartitionId, Confirming>,
     due: BTreeSet<(MonoUs, PartitionId)>,
     /// Partitions that were compared with all other owners, and whose received records are not flushed to disk yet.
     unflushed: BTreeSet<PartitionId>,
     unflushed_since: MonoUs,
-    /// Partitions that are compared and flushed, until the epoch log applies this node's `Confirm` report for them.
+    /// Partitions that this node has compared with the other owners and fsynced. Each stays here until the epoch log
+    /// has recorded this node's `Confirm` report.
     flushed: BTreeSet<PartitionId>,
     flushing: bool,
-    /// Tombstone GC waits for this node to report that it has deleted the partitions that it does not own.
+    /// Whether tombstone GC waits for this node to report the deletion of its former partitions.
     leftover: bool,
-    /// Partitions to purge, each with the last job submitted before its watermark advanced. The purge waits for that
-    /// job.
+    /// Partitions whose tombstones are due for a purge. Each purge first waits for the given disk job, the last one
+    /// submitted before the GC watermark advanced.
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
@@ -190,14 +192,14 @@ impl TombstoneGc {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Forgets the purge state of a dropped partition. The drop also deleted its stored watermark.
+    /// Forgets the tombstone purge progress of a partition that this node has deleted. The partition's GC watermark on
+    /// disk is already gone.
     pub(crate) fn dropped(&mut self, partition: PartitionId) {
         self.purged.remove(&partition);
         self.purging.remove(&partition);
     }
 
-    /// This node's hybrid logical clock at the end of `epoch`. If that reading is no longer kept, returns a later
-    /// reading.
+    /// An upper bound of this node's timestamps in `epoch`: its hybrid logical clock at the start of a later epoch.
     fn clock_after(&self, epoch: Epoch) -> Option<Hlc> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
     }
@@ -237,21 +239,20 @@ impl Node {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
 
-    /// The timestamp that this node's new writes and accepted hints must exceed, as it has promised tombstone GC.
+    /// The lower bound on timestamps that this node has promised to tombstone GC. New writes and hints must exceed it.
     pub(crate) fn promised_clock(&self) -> Hlc {
         self.gc.promised_clock.max(self.state.closed().clock)
     }
 
-    /// The epoch up to which this node has purged a partition's tombstones. Returns `None` until the purge has caught
-    /// up with the GC watermark, because anti-entropy can't compare the partition before then.
+    /// The epoch up to which this node has purged a partition's tombstones. `None` while the purge lags behind the GC
+    /// watermark. Anti-entropy must then wait before it compares the partition.
     pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
         let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
         let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
         is_current.then_some(purged)
     }
 
-    /// Whether this node refuses late writes of `epoch`, and has finished all writes that it accepted before it began
-    /// to refuse them.
+    /// Whether this node has closed `epoch`: all accepted writes of the epoch are finished, and new ones are refused.
     pub(crate) fn has_closed(&self, epoch: Epoch) -> bool {
         self.gc.closed >= epoch
     }
@@ -395,13 +396,13 @@ impl Node {
         entries
     }
 
-    /// Whether this node must now report (`Rid`) that it stores only records that it owns, because tombstone GC waits
-    /// for that.
+    /// Whether this node must now propose a `Rid` entry to the epoch log. The entry informs tombstone GC that the node
+    /// has deleted its former partitions.
     fn gc_is_rid_due(&self) -> bool {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// Why this process can never report `epoch` as drained (no writes or hints left). `None` if a report is possible.
+    /// The permanent obstacle, if any, that keeps this process from reporting `epoch` as drained of writes and hints.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -417,7 +418,8 @@ impl Node {
         Some(Due { at, task: Task::Drain(Watermark { epoch, clock }) })
     }
 
-    /// Checks whether this node still coordinates writes or keeps hints of the watermark's epoch or an earlier one.
+    /// Checks for writes and hints that still hold back tombstone GC. These are from the epoch of `watermark` or
+    /// earlier.
     fn drain(&mut self, step: &mut Step<'_>, watermark: Watermark) {
         let is_old = |op: &Op| matches!(&op.kind, Kind::Write { op, .. } if op.version.epoch <= watermark.epoch);
         if self.ops.values().any(is_old) {
@@ -436,8 +438,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // Keep the reported watermark below the lowest timestamp of any stored hint. A hint of a later epoch
-                // may have a low timestamp from a slow clock.
+                // Report a GC watermark below the timestamps of all stored hints. Even a hint from a later epoch can
+                // have a low timestamp, if its coordinator's clock was slow.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -447,8 +449,8 @@ impl Node {
         };
     }
 
-    /// The next partition to purge, or `None` while another purge runs. A partition is ready once all writes that began
-    /// before its GC watermark advanced have ended.
+    /// The next partition whose tombstones can be purged, or `None` while another purge runs. A purge waits for all
+    /// writes that began before the partition's GC watermark advanced.
     fn next_to_purge(&self) -> Option<PartitionId> {
         if self.gc.purge_at == IN_PROGRESS {
             return None;

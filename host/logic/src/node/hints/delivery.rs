@@ -175,12 +175,13 @@ impl Node {
             // A hint that counted towards a sloppy quorum stays pending after any refusal by the owner.
             _ if kept.counted => queue.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
-                // The partition has moved, and its new owner got the write in the move. No anti-entropy is needed.
+                // Drop the hint without scheduling anti-entropy. The partition move has copied the write to the new
+                // owner.
                 queue.finished.push(kept);
                 self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // All remaining refusals are permanent, so drop the hint. Peers never send `NotApplied`; it only completes
-            // the match.
+            // The remaining refusals are permanent, so drop the hint. `NotApplied` never comes from a peer, and is
+            // listed only to make the match exhaustive.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }
@@ -203,8 +204,8 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // If the owner was busy, restart delivery at the first hint. Otherwise skip the refused hints until the
-            // next scan of the stored hints, so that they don't block later hints.
+            // If the owner was busy, restart delivery at the first hint. Otherwise continue after the refused hints,
+            // which would block the rest. The next scan retries the refused hints.
             queue.after = queue.after.filter(|_| !busy);
             // Pause only briefly if the busy owner accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
@@ -257,7 +258,8 @@ impl Node {
         }
     }
 
-    /// The owners whose hints are in flight to `node`. After a partition move, a new owner gets a former owner's hints.
+    /// The original owners of the hints in flight to `node`. After a partition move, `node` can receive hints that were
+    /// stored for a former owner.
     fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
     }

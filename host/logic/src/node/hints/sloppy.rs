@@ -41,8 +41,8 @@ impl Node {
         all
     }
 
-    /// Numbers the zones of the owners and fallback nodes, for a quorum that must span `zones_min` zones. A node
-    /// without a zone counts as its own zone.
+    /// Prepares a quorum that must span `zones_min` zones: gives each owner and fallback node the index of its zone. A
+    /// node without a zone counts as a separate zone.
     ///
     /// # Errors
     /// If the nodes span fewer than `zones_min` zones.
@@ -129,8 +129,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Tombstone GC sets a minimum timestamp for hints. This node knows that minimum only once the epoch log has
-            // granted its incarnation.
+            // Refuse hints until the epoch log has granted this node's incarnation. Only then does the node know the
+            // minimum timestamp that tombstone GC requires of hints.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }
@@ -148,7 +148,8 @@ impl Node {
         let (sent_in, current) = (hint.version.epoch, self.state.epoch);
         match verdict.and_then(|()| self.store_hint(step, hint, durability, waiter)) {
             Ok(()) => {}
-            // The ring may have changed since the coordinator's epoch. `StaleEpoch` makes the coordinator retry.
+            // The coordinator may have used an outdated ring. Answer `StaleEpoch`, so that it retries with the new
+            // ring.
             Err(Refused::NotOwner) if sent_in < current => {
                 self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current });
             }

@@ -20,8 +20,8 @@ impl Node {
             return Err(OpError::Forming { joined, expected });
         }
         let (bytes, operations) = (request.bytes(), request.operation.count());
-        // A request that runs alone may exceed the node's limits on memory and operations, as it could never be served
-        // otherwise. Its own size is limited separately.
+        // An idle node admits a request even above its limits on memory and operations. Otherwise a large request could
+        // never run. A separate limit bounds the size of one request.
         let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
         let running = self.operations();
         if full || running > 0 && running + operations > self.limits.operations_max {
@@ -156,7 +156,7 @@ impl Node {
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
         self.keyspace(keyspace)?;
-        // While the replication factor changes, the smaller of the old and the new value limits the quorum.
+        // During a change of the replication factor, validate the quorum against the smaller of the two factors.
         let n = self.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
         if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
             return Err(OpError::Invalid(format!(

@@ -39,9 +39,11 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// If two timer ticks are further apart than this, the process was paused. Gossip needs longer to declare a node dead.
+/// A longer gap between two timer ticks means that the process was paused. This is shorter than the time that gossip
+/// takes to declare a node dead.
 const PAUSE_US: MonoUs = 1_500_000;
-/// How long after a process pause a node treats CRDT operations as retries. They may have waited in socket buffers.
+/// After a process pause, the node treats all CRDT operations as possible retries for this long. An operation may have
+/// waited in a socket buffer during the pause.
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
 /// How long the coordinator of a retry waits before it asks a replica again about earlier attempts.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
@@ -68,14 +70,16 @@ pub(crate) struct DedupOp {
 pub(crate) struct DedupResult {
     /// The fencing timestamp of the retry. The replicas have promised to apply no attempt with an earlier timestamp.
     pub(crate) claim: Hlc,
-    /// Set if an earlier attempt was applied: the dot of a version that contains it, and the reporting replica's
-    /// record.
+    /// Set if a replica has applied an earlier attempt. Holds the dot of a version that includes the operation, and
+    /// that replica's record.
     pub(crate) known: Option<(Dot, Record)>,
 }
 
-/// This replica's state for deduplicating CRDT operations. It holds a fencing timestamp (*claim*) per operation, the
-/// last ring change, and the unreachable or removed members. The number of claims is bounded, and the oldest claim is
-/// evicted first.
+/// This replica's state for deduplicating CRDT operations.
+///
+/// Each operation has a fencing timestamp (*claim*), which blocks its older attempts. The number of claims is bounded,
+/// and the oldest claim is evicted first. The state also tracks the last ring change, and the unreachable or removed
+/// members.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
@@ -102,8 +106,8 @@ impl Claims {
         Self { max: max.max(1), latest, order, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
 
-    /// Fences off the attempts of an operation that are older than `claim`. Fails with the current fence if it is
-    /// later.
+    /// Blocks all attempts of an operation that are older than the fencing timestamp `claim`. If a later fencing
+    /// timestamp is already stored, returns that timestamp as the error.
     fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
         match self.latest.insert(id, claim) {
             Some(latest) if latest > claim => {
@@ -143,8 +147,8 @@ impl DedupOp {
 impl Node {
     /// Records when members were removed and when the ring changed. Both decide which nodes a retry must ask.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup every past removal of a member looks new. Skip the removals that are older than the deduplication
-        // period.
+        // At startup the previous cluster state is empty, so all removed members seem newly removed. Skip the members
+        // that left before the deduplication period.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -173,12 +177,13 @@ impl Node {
         }
     }
 
-    /// Records the time of a reconnect. Operations that were already waiting then count as possible retries.
+    /// Records when a peer reconnected. CRDT operations that started before this time are treated as possible retries.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
 
-    /// Whether peers may have considered this node dead while an operation that started at `begun` waited here.
+    /// Whether this node may have seemed dead to its peers since an operation started at `begun`. The signs are a
+    /// process pause or a reconnect.
     fn may_have_seemed_dead(&self, step: &Step<'_>, begun: MonoUs) -> bool {
         let Claims { last_tick, dedup_until, linked, .. } = self.claims;
         let resumes = last_tick != 0 && step.now.mono_us > last_tick + PAUSE_US;
@@ -205,7 +210,7 @@ impl Node {
         nodes
     }
 
-    /// Returns the deduplication id of a CRDT operation if it may be a retry whose outcome this node does not know.
+    /// Checks whether a CRDT operation may be a retry with an unknown outcome. If so, returns its deduplication id.
     pub(crate) fn needs_dedup(
         &self,
         step: &Step<'_>,

@@ -92,8 +92,8 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = is_causal && !reads;
         if is_forwarded {
-            // A forwarded request reaches a non-owner only if the two nodes have different rings. Forwarding the
-            // request again would not help.
+            // Never forward a request twice. If this node is not an owner, the sender's ring differs from this node's,
+            // and another hop would not help.
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
         let reaches_owner =
@@ -151,7 +151,7 @@ impl Node {
             // Each item gets its own request id, so that the items of a retried batch are deduplicated separately.
             let request_id = batch.request_id.map(|id| item_id(id, item));
             let expires_ms = expires_ms.or(batch.expires_ms);
-            // Also send the expiry time as a TTL, because nodes that run the first release support only a TTL.
+            // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
             let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
             let request =

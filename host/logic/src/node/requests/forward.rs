@@ -20,7 +20,7 @@ const fn is_local_failure(error: &OpError) -> bool {
 impl Node {
     /// Forwards a request to an owner of its partition. Prefers a live owner, and skips the owners in `tried`.
     ///
-    /// An owner qualifies only if its release is known to support the whole request: see [`Request::level`].
+    /// The owner must be known to support all features that the request uses ([`Request::level`]).
     pub(crate) fn forward(
         &mut self,
         step: &mut Step<'_>,

@@ -35,8 +35,8 @@ impl Node {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // Wait for late answers only if one of the unanswered owners is connected. An owner that reconnects
-                // during the wait also gets the write.
+                // Wait for late acknowledgements only if at least one pending owner is connected. If another owner
+                // reconnects during the wait, the write is sent there too.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
                 // Keep the write while the local store allocates its dot, because hints and retries need that dot.
@@ -52,8 +52,8 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
-        // Keep an unfinished CRDT operation even if too many operations already wait for late answers. Otherwise a
-        // retry would apply the operation a second time.
+        // Ignore the limit on waiting operations for a CRDT operation that the local store is still applying. If the
+        // node forgot the operation, a retry would apply it twice.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.read_repair(step, tag, ending);
         if must || stays && !full {
@@ -109,8 +109,8 @@ impl Node {
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.lacks_dot() {
-            // The write timed out before it had a dot. If the local store has allocated the dot since, store hints for
-            // the other owners.
+            // The write timed out while the local store was allocating its dot. If the allocation has now succeeded,
+            // store hints for the other owners.
             op.answered_late(owner, outcome);
             self.remember_unknown(tag);
             self.end_op(step, tag, Ending::Deadline);

@@ -114,8 +114,8 @@ impl Node {
         self.ops.insert(tag, op);
     }
 
-    /// Sets the memory use of an operation. Returns false if all operations together exceed the node's memory limit. An
-    /// operation that runs alone may exceed the limit.
+    /// Records how much memory an operation uses. Returns false if the total of all operations exceeds the node's
+    /// limit. A single running operation may exceed the limit.
     pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize) -> bool {
         let Some(op) = self.ops.get_mut(&tag) else { return true };
         self.ops_bytes = self.ops_bytes - op.bytes + bytes;

@@ -134,7 +134,8 @@ impl Node {
     fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, operation: Bytes, input: ApplyInput) {
         let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else { return };
         let PluginOp { request, key, begun, .. } = op;
-        // During the read, this node may have been paused or partitioned, and a retry may have overtaken the operation.
+        // Check again for duplicates. If this node stalled during the quorum read, a retry may have run on another
+        // node.
         let retry = self.needs_dedup(step, &request, (&key, &operation), begun);
         let started = match retry.filter(|id| input.dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
             Some(id) => self.start_dedup(step, (waiter, deadline), request, (key, operation), id),
@@ -244,14 +245,14 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
-        // A request that is marked as a retry needs no "outcome unknown" error. Every node deduplicates such a request,
-        // so the client may safely try another node.
+        // Skip the error if the client marked the request as a retry. Every node deduplicates a marked request, so the
+        // client may safely try another node.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Returns whether this node forwarded or coordinated an earlier attempt of the CRDT operation. `None` if this node
-    /// saw no attempt, or can serve the retry itself.
+    /// Reports how this node handled an earlier attempt of the CRDT operation: by forwarding or by coordinating it.
+    /// `None` if this node saw no attempt, or can serve the retry itself.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);

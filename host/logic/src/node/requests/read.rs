@@ -26,8 +26,9 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the minimum timestamp that a session's read must see, or zero if that timestamp is not above the GC
-    /// watermark. Up to the watermark all owners agree, and they may have purged a tombstone that the session saw.
+    /// Returns the minimum timestamp that a read must see for its session. Returns zero if `timestamp_min` is at or
+    /// below the GC watermark. All owners agree up to the watermark, and the version that the session saw may be a
+    /// purged tombstone.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -93,8 +94,8 @@ impl Node {
     /// Handles an owner's answer to a read.
     pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
         let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
-            // An owner of an earlier release can't deduplicate, and answers a deduplication request like a read. That
-            // counts as "not applied".
+            // An owner on an older release treats a deduplication request as a plain read. Count its answer as
+            // "operation not applied".
             self.dedup_answered(step, tag, owner, &WriteOutcome::DedupAnswer(None));
             return;
         };

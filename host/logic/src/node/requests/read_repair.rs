@@ -20,7 +20,8 @@ pub(crate) struct Repairs {
     /// The size of the value in each read repair that is in flight.
     in_flight: BTreeMap<Tag, usize>,
     bytes: usize,
-    /// The deadlines of the read repairs, earliest first. An answered repair is removed only when it reaches the front.
+    /// The deadlines of the read repairs, earliest first. The entry of a finished repair stays until it reaches the
+    /// front of the queue.
     until: VecDeque<(MonoUs, Tag)>,
 }
 
@@ -74,8 +75,8 @@ impl Node {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, superseded } in repairs {
-            // Don't repair versions below the GC watermark: a tombstone that deleted them may already be purged.
-            // Anti-entropy handles these versions.
+            // Leave versions below the GC watermark to anti-entropy. A read repair could resurrect a deleted version
+            // whose tombstone is already purged.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
@@ -119,8 +120,8 @@ impl Node {
         }
     }
 
-    /// Whether `owner` is available, and the read repairs in flight are below their limits. The repair of a single
-    /// record may exceed the limits.
+    /// Whether another read repair may be sent to `owner`. The owner must be available, and the repairs in flight must
+    /// be below their limits. The last admitted record may overshoot the limits.
     fn may_repair(&self, owner: NodeId) -> bool {
         let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;

@@ -161,8 +161,8 @@ impl Node {
         (Listing { span, show: *show, limit: self.limits.page_records_max, scans }, watched)
     }
 
-    /// The sorted keys from the change log that a watcher gets next. `None` if the watcher needs a full rescan
-    /// (replay).
+    /// The next changed keys to send to a watcher, taken from the change log and sorted. `None` if the watcher must
+    /// rescan all watched keys instead.
     fn logged_keys(&self, Poll { span, cursor, .. }: &mut Poll) -> Option<Vec<Bytes>> {
         let (log, position) = (&self.watches.log, self.position(cursor)?);
         let keys_max = self.limits.page_records_max as usize;
@@ -177,15 +177,15 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Begins or continues a replay, the rescan of all watched keys. A replay continues even if the change log
-    /// overflows, so a slow watcher still makes progress.
+    /// Starts or continues a rescan of all watched keys (a *replay*). The rescan survives an overflow of the change
+    /// log, so a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
         let is_replaying = self.position(cursor).is_some() && cursor.pass.as_ref().is_some_and(|p| p.upto.is_none());
         if is_purged || !is_replaying {
-            // Take the change log's position before the rescan starts, so that the log has all writes that the rescan
-            // misses.
+            // Note the change log's position before the rescan starts. The watcher later gets concurrent writes from
+            // the log, starting at this position.
             let head = self.cursor_at_head(span);
             let pass = Some(Pass { from: Vec::new(), upto: None, then: head.since });
             *cursor = Cursor { since: if is_purged { Since::Ever } else { cursor.since }, pass, ..head };
@@ -197,8 +197,8 @@ impl Node {
         }
     }
 
-    /// Stores locally the versions that a rescan of the watched keys found only on other owners. Otherwise a delayed
-    /// write to this node could show the watcher an older version after a newer one.
+    /// Copies missing versions from other owners to the local store, during a rescan of watched keys. Without the copy,
+    /// a delayed write could later show the watcher an older version.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -222,8 +222,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Storing the causal context deletes the superseded versions. So attach the context only to the last write,
-            // when all their successors are stored.
+            // Attach the causal context only to the last write. The context deletes the superseded versions, so all the
+            // versions that replace them must be stored first.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }
@@ -232,7 +232,7 @@ impl Node {
         }
     }
 
-    /// Handles the end of a local write of a version that a rescan for a watcher found on other owners.
+    /// Handles the outcome of a local write that [`Self::catch_up`] started to copy a missing version for a watcher.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;

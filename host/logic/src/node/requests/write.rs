@@ -140,7 +140,8 @@ impl Node {
         OpError::NoDot { refused: Refused::NotOwner.to_string() }
     }
 
-    /// Makes a retry reuse the version of its earlier attempt, whose outcome is unknown, so that the write counts once.
+    /// Makes a retried write take effect only once, by reusing the version of the earlier attempt. That attempt ended
+    /// with an unknown outcome.
     fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered } = earlier;
         if op.policy.typed() {
@@ -211,8 +212,8 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // After the reply to the client, send the write as a repair. An owner merges a repair even if it has a newer
-        // version. This is safe, because the write is already ordered after all writes that were acknowledged earlier.
+        // Once the client has its reply, send the write as a repair, which owners accept even if they have a newer
+        // version. This is safe: the write is already ordered after all previously acknowledged writes.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -233,8 +234,7 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // Handle a refusal by the local store only after the sends to the peers, because the refusal may end the
-        // operation.
+        // Handle the local store's refusal last. It may end the operation, and the peers must get the write first.
         if refused {
             self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
@@ -280,15 +280,16 @@ impl Node {
         }
     }
 
-    /// Restarts a write in the current epoch, with a timestamp greater than `above`. It gets a new tag, so answers to
-    /// the earlier attempt are ignored.
+    /// Restarts a write in the current epoch, with a timestamp greater than `above`. The write gets a new tag, so
+    /// answers to the earlier attempt are ignored.
     ///
     /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
-    /// it keeps its dot. A client may have read and overwritten the earlier attempt, which must stay superseded.
+    /// the version keeps its dot. A client may already have overwritten the earlier attempt, and a new dot would
+    /// resurrect the value.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
-        // A write that still lacks its dot can proceed only if this node is an owner, as only owners allocate dots.
+        // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
@@ -296,7 +297,7 @@ impl Node {
             Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }
-            // Owners may have stored the earlier attempt, so the outcome is unknown, whatever the error is.
+            // Report every error as an unknown outcome, because owners may have stored the earlier attempt.
             _ if !op.lacks_dot() || op.is_already_applied() => return self.finish(step, tag, Err(op.timed_out())),
             Ok(_) => return self.finish(step, tag, Err(OpError::NoDot { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),

@@ -105,7 +105,7 @@ fn values_of_reads_in_flight_are_bounded_in_bytes() {
     assert!(solo.is_idle());
 }
 
-/// With a resolver other than last write wins, an expired value could win over a later write.
+/// Expiry requires last write wins. Another resolver could prefer an expired value to a later write.
 #[test]
 fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
     let mut state = formed(3, (3, 2, 2));
@@ -185,7 +185,7 @@ fn an_answer_to_the_previous_process_is_ignored() {
     assert_eq!(reply(&out), None, "no owner has stored this write yet");
 }
 
-/// A member that was declared dead may still run. A read that counted its stale answer could miss newer writes.
+/// A member that was declared dead may still run, with stale data. Counting its answer could hide newer writes.
 #[test]
 fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     let mut state = formed(3, (3, 2, 2));

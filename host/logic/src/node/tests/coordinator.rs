@@ -104,7 +104,7 @@ fn a_request_is_forwarded_at_most_once() {
     let out = solo.receive(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
     assert_eq!(reply(&out), Some(answer.clone()));
 
-    // A non-owner coordinates a forwarded request instead of forwarding it again, as the sender's ring may differ.
+    // A request is forwarded at most once, because rings may differ. So even a non-owner coordinates it on arrival.
     let mut lost = Solo::member(sender.0, &state);
     let out = lost.receive(owner.node.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();

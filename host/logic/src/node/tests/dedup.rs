@@ -91,8 +91,7 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
-    // The quorum read after deduplication might reach only owners that have not applied the operation. Simulate that
-    // case.
+    // Node 3 has applied the operation. Let the following quorum read miss node 3 and return only empty records.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -139,8 +138,7 @@ fn a_first_attempt_ends_when_a_retry_on_another_node_claims_it() {
     ));
     assert_eq!(applied(&mut solo, &first, &Record::default()), None);
     assert!(solo.is_idle());
-    // The node has now seen the request id. So it treats the request as a retry, even if the client does not mark it as
-    // one.
+    // The node recognizes the request id, and treats the request as a retry even without the client's retry flag.
     assert_eq!(asked(&solo.submit(add(false))).0, [N2, N3]);
 }
 

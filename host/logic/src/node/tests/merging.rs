@@ -29,8 +29,8 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// A version written through node 1. It is concurrent with the test versions `eggs()` from node 2 and `deleted()` from
-/// node 3.
+/// A test version with the value "milk", written by node 1. It is a sibling of `eggs()` (node 2) and `deleted()` (node
+/// 3).
 fn milk() -> Version {
     version(1, 3, Hlc(7), Some("milk"))
 }
@@ -167,7 +167,8 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("without a lifetime")), "{refused:?}");
 }
 
-/// Falling back to the unmerged siblings would show a deleted value to a client that expects no siblings.
+/// The read must fail instead of returning the siblings. The client expects one merged value, and here one sibling is a
+/// deleted value.
 #[test]
 fn a_read_fails_if_a_write_time_resolver_times_out() {
     let mut solo = solo();

@@ -117,7 +117,8 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
     assert_eq!(solo.node.stats().forks, 2);
-    // A node that never saw the peer's epoch cannot detect whether the peer's ring has diverged.
+    // This node starts in epoch 2 and never saw the ring of epoch 1. So it answers `StaleEpoch`, and counts no
+    // divergence.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.stats().forks, 0);
@@ -149,7 +150,7 @@ fn queued_large_values_are_bounded_in_bytes() {
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
     solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
-    // The memory limit for values also applies to writes that are queued until this node reaches their epoch.
+    // Writes from a future epoch wait in a queue. Their values also count towards the memory limit.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
@@ -165,7 +166,7 @@ fn an_owner_with_a_full_disk_queue_answers_busy() {
     assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
 }
 
-/// A new owner that has not fetched the partition yet has no records, so its empty answer proves nothing.
+/// A new owner answers "no record" until it has fetched the partition. Scrub must not take that as proof of absence.
 #[test]
 fn scrub_does_not_restore_an_empty_record_from_a_future_owner() {
     let mut state = formed(1, (1, 1, 1));

@@ -17,7 +17,8 @@ fn put(key: Key, value: &'static str) -> Request {
     Request { request_id: Some(5), deadline_ms: Some(100), ..request }
 }
 
-/// If the retry reused the first attempt's dot, the retry's causal context would supersede both writes.
+/// The retry's causal context includes the first attempt's dot. So the retry needs a new dot, or it would supersede
+/// itself.
 #[test]
 fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
@@ -65,7 +66,7 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     );
 }
 
-/// R can grow while a read runs. So a read that started two epochs ago must restart, and not count its old answers.
+/// The read quorum R can grow while a read runs. So a read from two epochs ago must discard its answers and restart.
 #[test]
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));

@@ -253,8 +253,8 @@ fn a_counted_hint_goes_to_a_new_owner_if_its_owner_has_left() {
     assert!(is_owner.contains(&true) && is_owner.contains(&false), "{is_owner:?}");
 }
 
-/// Checks that a fallback node delivers a hint after the hint's owner has left the cluster. Returns whether the
-/// fallback node has itself become an owner of the key.
+/// Removes an owner from the cluster, and checks that the fallback node still delivers that owner's hint. Returns
+/// whether the fallback node has become an owner of the key.
 fn deliver_orphan_hint(fallback: NodeId) -> bool {
     let (mut state, [a, _, _], _) = five();
     let (mut solo, out) = send_hint_to(Limits::default(), fallback, a, key("k"), version());

@@ -58,7 +58,7 @@ impl Solo {
     pub(super) fn feed(&mut self, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
-        // Answer the disk job that loads the progress of tombstone GC at once, like a disk that was never purged.
+        // The node loads its tombstone GC watermarks with a disk job. Complete that job at once, with no watermarks.
         let watermark_job = |effect: &Effect| match effect {
             Effect::Disk(Job::Gc(GcJob { job, work: GcWork::Watermarks })) => Some(*job),
             _ => None,

@@ -33,13 +33,13 @@ pub enum GcWork {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
-    /// The GC watermark: the epoch and timestamp up to which all owners of the partition agree. Later tombstones are
-    /// kept.
+    /// Tombstones are purged up to this epoch and timestamp (the GC watermark). All owners of the partition agree up to
+    /// this point.
     pub watermark: Watermark,
     /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
-    /// Scan all records instead of the tombstone index, because this node has no record of an earlier purge of the
-    /// partition.
+    /// Whether to scan all records instead of the tombstone index. Set for the first known purge of the partition on
+    /// this node.
     pub whole: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,

@@ -49,7 +49,8 @@ pub enum Job {
     Gc(GcJob),
 }
 
-/// The queue in which a job must wait. Only one thread changes the store, so two merges of a key never overlap.
+/// The queue in which a disk job runs. All jobs that change the store share one thread, so merges of a key never
+/// overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
     /// The job joins the writer thread's next group commit. Hint jobs keep their order.
@@ -119,8 +120,8 @@ impl Job {
                 ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
             },
             Self::Move(job) => match job.work {
-                // After a large delete, an engine may take long to find the next record. Writes must not wait for the
-                // scan.
+                // Run these scans in the background, where they can't delay writes. After a large delete, the storage
+                // engine can be slow to find the next record.
                 MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
@@ -142,8 +143,8 @@ impl Job {
         Done { job, outcome, changed, damaged }
     }
 
-    /// The keys whose values the job may have changed. The match has no wildcard, so each new kind of job must list its
-    /// keys.
+    /// The keys whose values the job may have changed. The `match` lists every kind of job, so that the compiler flags
+    /// a new kind.
     fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
         match self {
             Self::Write(job) => {
@@ -156,8 +157,8 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // No watcher needs a notification. The node ends the watches of a lost partition or a dropped keyspace
-                // before it removes the records.
+                // Watchers need no notification of these removals. Their watches ended when the node lost the partition
+                // or the keyspace was dropped.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },

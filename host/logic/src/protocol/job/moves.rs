@@ -40,15 +40,15 @@ pub enum MoveWork {
     },
 }
 
-/// Selects the keyspaces whose records are removed from a partition. A node can lose a partition for keyspaces with a
-/// small replication factor, and keep it for the others.
+/// Selects the keyspaces whose records are removed from a partition. Ownership depends on the keyspace's replication
+/// factor: a node may be an owner for N = 5, but not for N = 3.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceFilter {
-    /// Remove only the records of keyspaces whose replication factor is below this value. So a keyspace whose factor
-    /// has since grown to this value keeps its records.
+    /// Remove a keyspace's records only if its replication factor is below this value. This protects a keyspace whose
+    /// factor was raised after the removal was planned.
     pub below: u8,
-    /// Remove only the records of these keyspaces, because their owners are known to have copies. For a keyspace whose
-    /// replication factor has shrunk since then, this node may have the only copy.
+    /// Remove only the records of these keyspaces, whose owners are known to have copies. Another keyspace may have had
+    /// its replication factor lowered just now, and this node may have the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
@@ -56,7 +56,7 @@ pub struct KeyspaceFilter {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     Flushed,
-    /// The partitions in which this node stores records, each listed once per replication factor of those records.
+    /// Pairs of partition and replication factor: one for each combination in which this node stores records.
     Surveyed(Vec<(PartitionId, u8)>),
     Space(FreeSpace),
     /// One step of removing a partition's records has ended.

@@ -21,8 +21,8 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// Set if the version has no dot yet: a reading of the hybrid logical clock, with which [`crate::index::dots`]
-    /// allocates the dot.
+    /// Set if the store must allocate the version's dot. Holds a reading of the hybrid logical clock as input for
+    /// [`crate::index::dots`].
     pub allocate_dot: Option<u64>,
     /// Set for a client's write, as opposed to a repair. Such a write is rejected if the stored version is newer.
     pub fresh: bool,
@@ -32,9 +32,8 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// The write is applied only if the versions with these dots are already stored. Otherwise the write's causal
-    /// context would delete versions whose successors are missing. Empty if the context belongs to the written version
-    /// alone.
+    /// Apply the write only if the versions with these dots are already stored. The write's causal context deletes old
+    /// versions, so their replacements must be present. Empty if the written version is the only replacement.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -58,8 +57,8 @@ pub struct Apply {
 pub enum ApplyAction {
     /// Apply this client operation to the CRDT state.
     Operate(Bytes),
-    /// An earlier attempt applied the operation under this dot, but may not have reached a quorum. Write the state that
-    /// contains the operation again.
+    /// Replicate the existing CRDT state again. An earlier attempt applied the operation under this dot, but may have
+    /// missed its quorum.
     Rewrite(Dot),
     /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
     Dedup,

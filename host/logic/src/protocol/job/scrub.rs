@@ -73,7 +73,7 @@ pub struct Checked {
     pub bytes: u64,
     /// The storage keys of the damaged records. These records stay on disk, but are not served.
     pub damaged: Vec<Bytes>,
-    /// Whether the digests did not match the records. If so, the disk has lost or changed data, even if `damaged` is
-    /// empty.
+    /// Whether the stored digests disagreed with the records. A mismatch means that the disk has lost or changed data,
+    /// even if `damaged` is empty.
     pub differed: bool,
 }

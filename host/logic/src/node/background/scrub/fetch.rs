@@ -23,8 +23,7 @@ pub(super) struct Fetch {
     unanswered: BTreeSet<NodeId>,
     /// The records that the owners have returned.
     found: Vec<Record>,
-    /// An owner that serves reads has responded. Other owners may still be fetching the partition, so their empty
-    /// responses don't prove that the record is absent.
+    /// Whether an owner with the whole partition has responded. Only such an owner can prove that the record is absent.
     is_reliable: bool,
     /// When the fetch times out.
     pub(super) deadline: MonoUs,
@@ -59,8 +58,8 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Skip dead owners. They never respond, and can't be replaced while a damaged record keeps the partition from
-        // moving. So the fetch would wait forever.
+        // Skip dead owners, or the fetch would wait forever. Replacing a dead owner needs a partition move, and the
+        // damaged record blocks that move.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -127,8 +126,8 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // If no owner returned a copy, treat the record as absent only if an owner with the whole partition responded.
-        // Otherwise the record stays damaged, its reads fail, and the next full scrub retries.
+        // Restore the record if an owner returned a copy, or if an owner with the whole partition reported it absent.
+        // Otherwise the record stays damaged: its reads fail, and the next full scrub retries.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }

@@ -18,8 +18,8 @@ enum Task {
     StartFetch,
     /// Compare a partition with its other owners, because the local records may be corrupt.
     Compare(PartitionId),
-    /// Verify the next restored record by comparing its partition with the other owners, now that writes in flight have
-    /// ended.
+    /// Verify the next restored record by comparing its partition with the other owners. The writes that were in flight
+    /// during the restore have ended.
     CompareRestored,
     /// Persist that restored records were verified to lack no write.
     TrustComplete,
@@ -40,7 +40,7 @@ impl Scrubber {
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
-        // Restored records are sorted by the time at which they can be verified, so the first match is due first.
+        // The list of restored records is sorted by due time, so the first unverified record is the next to verify.
         let restored = self.restored.iter().find(|restored| !restored.is_compared);
         let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });

@@ -132,13 +132,13 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
         cluster.disk(id).restart();
         scrub(&mut cluster, id);
     }
-    // The first owner to restore the record refuses to serve it until a comparison shows that no write is missing.
+    // One owner restores the record first. That owner serves the record only after anti-entropy has verified it.
     cluster.advance(180_000);
     assert!([2, 3].iter().all(|id| holds_all(&cluster, *id)) && cluster.are_equal());
 }
 
-/// If a restore waited for a dead owner, the damaged partition could not be fetched, so that owner could never be
-/// replaced.
+/// Restoring a damaged record must not wait for a dead owner. That would deadlock: the dead owner's replacement can
+/// fetch the partition only after the restore.
 #[test]
 fn a_restore_does_not_wait_for_a_dead_owner() {
     let mut cluster = equal(&limits());

@@ -1,8 +1,9 @@
-//! Confirms to the epoch log that the owners of a partition agree, so that tombstone GC may purge the partition.
+//! Confirms to the epoch log that the owners of a partition agree, so that tombstone GC may purge its tombstones.
 //!
-//! An epoch is *closed* when owners accept no more writes from it. An owner compares the partition, all epochs in one
-//! anti-entropy session, with each other owner that has also closed the epoch. The owner then flushes its store and
-//! proposes `Confirm`, which lets the partition's GC watermark advance.
+//! An epoch is *closed* when owners accept no more writes from it. Once two owners have closed the epoch, they compare
+//! the partition in one anti-entropy session. The session covers the records of all epochs. After comparing with every
+//! other owner, an owner flushes its store and proposes a `Confirm` entry. These entries let the partition's GC
+//! watermark advance.
 
 use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
@@ -65,8 +66,8 @@ impl Node {
         }
     }
 
-    /// Whether tombstone GC waits for this node to compare the partition with its other owners. False while the
-    /// partition moves, or a former owner still has a copy.
+    /// Whether tombstone GC needs this node to compare the partition with the other owners. Always false during a
+    /// partition move, and while a former owner still has a copy.
     fn needs_confirmation(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
         let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
@@ -90,8 +91,8 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// The time at which to fsync the partitions that tombstone GC has compared. The fsync waits for the running
-    /// comparisons, but at most for the retry interval `move_retry_ms`.
+    /// When to fsync the partitions that were compared for tombstone GC. Running comparisons delay the fsync by at most
+    /// `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -171,8 +172,8 @@ impl Node {
         }
     }
 
-    /// Handles the end of a comparison for tombstone GC. `end` is `None` after a timeout, a lost connection or an epoch
-    /// change.
+    /// Handles the end of an anti-entropy session that tombstone GC requested. `end` is `None` if a timeout, a lost
+    /// connection or an epoch change aborted the session.
     pub(crate) fn gc_compared(&mut self, step: &Step<'_>, (partition, node): Pair, end: Option<End>) {
         let now = step.now.mono_us;
         let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
@@ -213,11 +214,12 @@ impl Node {
         self.gc_propose_soon(now);
     }
 
-    /// Builds the epoch log entry that reports partitions as compared and fsynced. It covers one epoch, the earliest.
+    /// Builds the `Confirm` entry for the epoch log, which lists partitions that are in sync and fsynced. If the
+    /// partitions were compared for different epochs, the entry covers only the earliest epoch.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {
-            // If scrub found corruption after the comparison, the disk may lack records that were compared.
+            // Compare the partition again if scrub has since found corruption. The disk may have lost records.
             if self.scrub.may_lack_writes_in(partition, bits) {
                 self.confirm_restart(now, partition);
             }

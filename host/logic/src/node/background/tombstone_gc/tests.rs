@@ -84,7 +84,7 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
         );
     }
     assert!(merge_writes(cluster.disk(2).ports(&FakeResolver::Work), &jobs(timestamp.0 + 1, None)).0[0].is_stored());
-    // The clocks of idle nodes don't advance. So the clocks need one more epoch to pass the tombstone's timestamp.
+    // Run an extra epoch, so that the nodes' clocks pass the tombstone's timestamp. Idle nodes' clocks stand still.
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);

@@ -11,8 +11,8 @@ use bytes::Bytes;
 /// The memory that one entry of the change log uses, without its key.
 const ENTRY_BYTES: usize = 64;
 
-/// The keys whose changes are logged together: a partition, or one hash bucket of it. A watch within one partition key
-/// needs only one bucket, so most writes are not logged.
+/// The unit for which change logging is turned on: a whole partition, or one of its hash buckets. A watch on a single
+/// partition key needs only one bucket. Writes to the other buckets then skip the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Scope {
     keyspace: KeyspaceId,
@@ -83,8 +83,8 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Skip one log position to invalidate older cursors. Those cursors may have missed changes while these keys
-            // were not logged.
+            // Logging of these keys starts only now, so an existing watch cursor may have missed changes. Skip one log
+            // position to invalidate such cursors.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
