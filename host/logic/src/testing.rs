@@ -105,7 +105,7 @@ impl HoldsDigests for Disk {
 }
 
 impl Disk {
-    /// Passes this test disk's digest table to the closure `ask`. Loads the table first if necessary.
+    /// Calls the closure `ask` with the anti-entropy digests of this test disk. Loads the digests on first use.
     pub(crate) fn digests<T>(&self, ask: impl FnOnce(&mut DigestTable) -> T) -> T {
         let mut digests = self.digests.lock().unwrap();
         ask(digests.get_or_insert_with(|| DigestTable::open(self, COPIES).unwrap()))

@@ -65,7 +65,7 @@ impl Span {
         keyspace && self.start[..] <= *engine_key && *engine_key < self.end[..]
     }
 
-    /// The range bound from which a read continues directly after a key, in ascending or descending order.
+    /// Returns the bound at which a range read resumes after `engine_key`. Works for ascending and descending reads.
     #[must_use]
     pub fn after(&self, engine_key: &[u8]) -> Bytes {
         if self.reverse { Bytes::copy_from_slice(engine_key) } else { [engine_key, &[0]].concat().into() }
@@ -79,7 +79,7 @@ impl Span {
         if self.reverse { (upper, lower) } else { (lower, upper) }
     }
 
-    /// Returns whichever of two bounds a read of this key range reaches first. `None` stands for the range's end.
+    /// Of two key bounds, returns the bound that comes first in reading order. `None` means the end of the range.
     #[must_use]
     pub fn nearest(&self, one: Option<Bytes>, other: Option<Bytes>) -> Option<Bytes> {
         match (one, other) {
@@ -103,7 +103,8 @@ pub fn after_partition_key(engine_key: &[u8]) -> Option<Bytes> {
     partition_key_end(engine_key).map(|end| prefix_end(&engine_key[..end]))
 }
 
-/// The exclusive upper bound of all engine keys with `prefix`, which must end with the terminator of a partition key.
+/// Returns the exclusive upper bound for a scan of the engine keys that start with `prefix`. The last byte of `prefix`
+/// must be the terminator of a partition key.
 fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -167,11 +168,11 @@ pub struct PageAsk {
     pub records_max: u32,
     /// Approximate size limit of the answer, in bytes. A single record may exceed it.
     pub bytes_max: u32,
-    /// The [`fingerprint`] of each record that the coordinator already has, in reading order. The answer omits these
-    /// records.
+    /// The [`fingerprint`] of each record that the coordinator already has, in reading order. The owner does not send
+    /// these records back.
     pub known: Vec<u64>,
-    /// Read only these sorted engine keys, and return an empty record for an absent key. Only valid for the local
-    /// store.
+    /// If set, the read covers only the engine keys in this sorted list. An absent key yields an empty record. Only
+    /// reads of the local store may set this field.
     pub only: Option<Vec<Bytes>>,
     /// Whether the page belongs to a scan, and so is read with low priority.
     pub scans: bool,
@@ -192,8 +193,8 @@ pub struct Row {
 pub struct Page {
     /// The records that the coordinator does not have, in reading order.
     pub rows: Vec<Row>,
-    /// The indices of the coordinator's fingerprints ([`PageAsk::known`]) that match no record that the owner read. For
-    /// such a key the owner has a different record or none, or it stopped reading before the key.
+    /// The coordinator's records that the owner could not confirm, as indices into [`PageAsk::known`]. The owner's
+    /// record differs, is absent, or comes after the last key that the owner read.
     pub missing: Vec<u32>,
     /// The key bound at which the owner stopped reading. `None`: the owner read the requested range to its end.
     pub stop: Option<Bytes>,
@@ -248,8 +249,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // The next possible partition key usually hashes to another bucket. If it hashes to the same bucket, its
-            // engine key must sort at or after the upper bound `end`.
+            // The range must exclude the next possible partition key. That key is usually in another bucket. Otherwise
+            // it must sort at or after the range's end.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

@@ -67,10 +67,10 @@ impl Request {
         self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
     }
 
-    /// The lowest feature level at which a node honours every option of the request.
+    /// The lowest feature level that a node needs to honour every option of the request.
     ///
-    /// An older release ignores the fields that it does not know. So a node forwards a request only to a node of at
-    /// least this level. The destructuring below names every field, so a new option does not compile without its level.
+    /// An older release ignores unknown fields. So a request is forwarded only to nodes that support this level. The
+    /// function names every field of the request, so the compiler flags any new option that has no level yet.
     #[must_use]
     pub fn level(&self) -> u32 {
         let Self {
@@ -87,11 +87,11 @@ impl Request {
             node_confirms: _,
             // A node that ignores `expires_ms` gets the same lifetime from `ttl_ms`.
             expires_ms: _,
-            // A node that ignores the flag `retried` still detects a retry, because a request id is always routed to
-            // the same owner.
+            // An older release may safely ignore the flag `retried`. A retry always reaches the same owner, which
+            // recognizes the request id.
             retried: _,
-            // A node may ignore the connection id, which only attributes plugin failures to a client and never changes
-            // the result.
+            // An older release may safely ignore the connection id. The id only shows which client caused a plugin
+            // failure, and never changes the result.
             connection: _,
         } = self;
         operation.kind().level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })

@@ -14,13 +14,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const KEYS_MAX: usize = 16;
 /// The size of one entry of a session token: a key's hash, one bit that marks a write, and a timestamp.
 const ENTRY_BYTES: usize = 12;
-/// One read in 4 billion gets another key's timestamp by a hash collision. That read may time out, but is never stale.
+/// The width of a key's hash in a session token. Hashes collide for one read in 4 billion. Such a read uses another
+/// key's timestamp and may time out, but never returns stale data.
 const HASH_BITS: u32 = 36;
 /// The bits of a timestamp in a session token. They suffice until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// The shift that keeps the upper 32 bits of the evicted keys' latest timestamp ([`Session::evicted`]). The resolution
-/// is then two seconds.
+/// The number of low bits that are dropped from the timestamp [`Session::evicted`], so that it fits into 32 bits. The
+/// shortened timestamp has a resolution of two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -28,7 +29,7 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 pub struct Session {
     /// The keys that the session tracks, the least recently used first.
     entries: Vec<Entry>,
-    /// The latest timestamp among the written keys that were evicted from the session, rounded up.
+    /// An upper bound on the timestamps of written keys that the session has stopped tracking.
     evicted: u32,
 }
 
@@ -97,7 +98,8 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // Return `None`, the keyspace's R, if R is large enough. Unlike a fixed quorum, R adapts when N changes.
+        // If the keyspace's R is large enough, return `None`, which selects R. Unlike a fixed quorum, R adapts when N
+        // changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 

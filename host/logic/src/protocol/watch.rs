@@ -16,8 +16,8 @@ pub struct Poll {
     pub show: Show,
     /// The position up to which the watcher has received changes.
     pub cursor: Cursor,
-    /// True: wait until there are changes, but do not return them. False: return the changes at once. This lets a
-    /// watcher wait on many partitions while it buffers pages of only a few.
+    /// If true, the poll only waits for changes and returns no data. If false, the poll returns the changes at once. A
+    /// watcher can thus wait on many partitions, but buffer data from only a few.
     pub waits: bool,
 }
 
@@ -34,7 +34,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The cursor of a new watch. With `existing`, the watcher first gets all keys that exist.
+    /// Creates the cursor of a new watch. If `existing` is set, the watcher first receives all existing keys.
     #[must_use]
     pub const fn new(existing: bool) -> Self {
         Self { since: if existing { Since::Ever } else { Since::Now }, source: None, pass: None }
@@ -54,8 +54,8 @@ pub enum Since {
     Now,
     /// All changes: the watcher needs every existing key.
     Ever,
-    /// The watcher may have missed changes after this epoch, the GC watermark. All owners have the writes up to that
-    /// epoch, and accept no more of them.
+    /// The watcher may have missed changes that are newer than this epoch, which is a GC watermark. Every owner already
+    /// has all writes up to this epoch, and rejects further writes that old.
     Watermark(Epoch),
 }
 
@@ -75,8 +75,8 @@ pub struct Source {
 pub struct Pass {
     /// The engine key at which the next page starts.
     pub from: Vec<u8>,
-    /// Only the change log entries before this position are read. `None`: the owner scans its store for changes, and
-    /// does not use the change log.
+    /// The position in the owner's change log at which this read stops (exclusive). If `None`, the owner finds the
+    /// changes by scanning its store instead.
     pub upto: Option<u64>,
     /// The value of [`Cursor::since`] after the last page.
     pub then: Since,
@@ -89,11 +89,13 @@ pub struct Polled {
     pub changes: Vec<Listed>,
     /// The cursor for the next poll.
     pub cursor: Cursor,
-    /// The watcher must discard its keys of this partition. All existing keys follow, beginning with `changes`.
+    /// If set, the watcher must discard its copy of this partition. The owner then resends all keys, starting in this
+    /// answer.
     pub reset: bool,
     /// There may be more changes, so the next poll should not wait.
     pub more: bool,
-    /// The bytes that the owner scanned in its store to find changes. They count towards the rate limit of scans.
+    /// The number of bytes that the owner scanned in its store to find changes. These bytes count towards the rate
+    /// limit for scans.
     pub replayed_bytes: u64,
 }
 

@@ -98,8 +98,8 @@ impl Hint {
         out.into()
     }
 
-    /// Decodes a stored hint without copying its value. Returns `None` if the bytes are damaged or belong to another
-    /// id.
+    /// Decodes a stored hint without copying its value. Returns `None` if `bytes` is damaged, or holds a hint whose id
+    /// differs from `id`.
     #[must_use]
     pub fn decode(id: HintId, bytes: &Bytes) -> Option<Self> {
         let mut rest = bytes.clone();
@@ -315,8 +315,8 @@ mod tests {
             let _ = Hint::decode(hint(3, 7, "").id, &bytes.into());
         }
 
-        /// Hints are replayed repeatedly, in any grouping, between newer writes. The record must equal the record
-        /// without replays.
+        /// Replays hints repeatedly and in arbitrary batches, between newer writes. The replays must not change the
+        /// final record.
         #[test]
         fn replayed_hints_never_overwrite_newer_writes(
             counters in prop::collection::btree_set(1u64..40, 1..8),

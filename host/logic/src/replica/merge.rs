@@ -44,12 +44,12 @@ mod valued;
 /// Siblings accumulate when clients write without a context, or when a resolver fails. Versions from other owners are
 /// exempt. Two owners may exceed the limit together, and must still converge.
 pub const SIBLINGS_MAX: usize = 64;
-/// The maximum total size of the siblings that client writes may create for one key. A record must fit into one message
-/// between nodes, even after merging the records of diverged owners.
+/// The maximum total size of the siblings that client writes may create for one key. The limit keeps a record small
+/// enough for one message between nodes, even after diverged replicas merge.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// A version that the merge may keep in the record. The field `fresh` holds the version with its value, or `None` if
-/// the value is only in the store.
+/// A version that may survive the merge of a record. Its field `fresh` is `None` if the version's value is not in
+/// memory, but only in the store.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
@@ -202,9 +202,8 @@ fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [Wr
 }
 
 fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
-    // A superseded or duplicate version needs no write. But acknowledging such a version promises that the stored
-    // record is as durable as requested. The record may have been written without an fsync, so even an empty batch is
-    // synced if a job requires an fsync.
+    // Sync even an empty batch if a write requests an fsync. A superseded or duplicate write changes nothing, but its
+    // acknowledgement still promises a durable record. The stored record may not have been synced yet.
     if batch.is_empty() && durability == Durability::Os {
         return true;
     }
@@ -233,7 +232,7 @@ impl Slot {
             },
         };
         if copies.is_none() {
-            // Refuse writes to an unknown keyspace: it has no anti-entropy digests in which the record could count.
+            // Refuse writes to an unknown keyspace, because anti-entropy has no digests to track its records.
             failed = Some(Refused::UnknownKeyspace);
         }
         let candidates = meta.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
@@ -286,8 +285,8 @@ impl Slot {
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
-        // Check the timestamp even if the version is already here: a hint or a late copy may have delivered it
-        // unchecked. Data types are exempt, because timestamps don't order their states.
+        // Check for a stale timestamp even if the record already has this version. A hint or a late copy may have
+        // stored the version without this check. CRDTs skip the check, because timestamps don't order their states.
         let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
@@ -313,7 +312,8 @@ impl Slot {
         }
     }
 
-    /// The highest dot counter of the writing node's incarnation, in the record or in the write's causal context.
+    /// Returns the highest dot counter that the writing node has used in its current incarnation. Searches both the
+    /// record and the write's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -330,8 +330,8 @@ impl Slot {
         }
     }
 
-    /// Inserts a version into the record, in the order of dots. If `replaces` is set, a different version with the same
-    /// dot counts as silently corrupt, and is overwritten.
+    /// Inserts a version into the record, which is sorted by dot. The record may already have a different version with
+    /// that dot. If `replaces` is set, the old version is assumed to be corrupt, and is overwritten.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -413,8 +413,8 @@ impl Slot {
         meta
     }
 
-    /// The tombstone index entry for the record, if its latest version is a tombstone. Causal keyspaces get no entry,
-    /// because their tombstones are never purged.
+    /// Builds the record's entry in the tombstone index, if the record's latest version is a tombstone. Records of
+    /// causal keyspaces get no entry, because their tombstones are never purged.
     fn index_entry(&self, key: &[u8], meta: &RecordMeta) -> Option<Change> {
         let tombstone = tombstones::tombstone(&meta.rows).filter(|_| !self.policy.causal)?;
         Place::of_engine_key(key).map(|place| tombstones::index_entry(place.partition, tombstone.epoch, key))

@@ -18,7 +18,8 @@ use core::ops::ControlFlow;
 
 mod sweep;
 
-/// The maximum number of records that one job scans to delete a partition, so that writes are not delayed for long.
+/// The maximum number of records that one job scans when it deletes a partition. Short jobs keep writes from waiting
+/// long.
 const DROP_RECORDS_MAX: usize = 1_024;
 /// A background job on the writer thread stops scanning after this many bytes of records.
 pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
@@ -29,7 +30,7 @@ pub struct Moving {
     pub partition: PartitionId,
     pub way: Way,
     pub phase: Phase,
-    /// The number of owners with which this node has finished comparing the moving partition.
+    /// The number of owners with which this node has completed anti-entropy for the moving partition.
     pub compared: u8,
     /// The number of owners with which the partition must be compared.
     pub needed: u8,
@@ -120,8 +121,8 @@ pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     done.unwrap_or(MoveOutcome::Failed)
 }
 
-/// Lists the partitions that have records. Besides the digests it checks each partition's first record, because damaged
-/// records count in no digest.
+/// Lists the partitions that have records. The anti-entropy digests omit damaged records, so this function also looks
+/// up each partition's first record in the store.
 fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     let mut held: BTreeSet<(PartitionId, u8)> = ports.digests.held().into_iter().collect();
     let mut start = Some(Bytes::new());
@@ -141,7 +142,8 @@ fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     Ok(MoveOutcome::Surveyed(held.into_iter().collect()))
 }
 
-/// Whether dropping a partition deletes the records of this keyspace. If `only` is `None`, all keyspaces are deleted.
+/// Whether a partition drop deletes the records of `keyspace`. Without the filter `only`, a drop deletes the records of
+/// all keyspaces.
 fn is_dropped(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&KeyspaceFilter>) -> bool {
     let Some(KeyspaceFilter { below, keyspaces }) = only else { return true };
     let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
@@ -155,11 +157,11 @@ fn reset_deltas(ports: Ports<'_>, partition: PartitionId, is_dropped: impl Fn(Ke
     (0..BUCKETS).flat_map(of).filter(|delta| is_dropped(delta.keyspace)).collect()
 }
 
-/// Deletes the next batch of a partition's records after the key `after`, and updates the digests in that batch. After
-/// the last record, deletes the remaining tombstone index entries.
+/// Runs one step of a partition drop: deletes a batch of records after the key `after`. The same batch updates the
+/// digests. When no records remain, deletes the partition's entries in the tombstone index.
 ///
-/// Other nodes rely on the drop only when it is complete. So only the last batch is synced, which also makes the
-/// earlier batches durable.
+/// Only the last batch is synced, because other nodes rely only on a complete drop. That fsync also makes the earlier
+/// batches durable.
 fn drop_part(
     ports: Ports<'_>,
     partition: PartitionId,
@@ -235,7 +237,8 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // If a deleted key returns from another owner, its record may lack dots that this node allocated.
+    // Warn the dot allocator that records are being deleted. Another owner may later send such a record back without
+    // this node's latest dots.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);
@@ -253,8 +256,8 @@ mod tests {
     use crate::replica::merge_writes;
     use crate::testing::{Disk, FakeResolver, LWW, PARTITION_BITS, job, version};
 
-    /// Engines without range tombstones refuse to delete a whole partition at once, and one large delete would block
-    /// writes.
+    /// A partition must be deleted in small batches, because one large delete would block writes. Engines without range
+    /// tombstones also refuse such a delete.
     #[test]
     fn a_partition_is_dropped_completely_in_bounded_batches() {
         const KEYS: u64 = 3 * DROP_RECORDS_MAX as u64;

@@ -67,8 +67,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// Returns the engine key at which the requested keyspace continues. `met` is the key of another keyspace's record, at
-/// which the scan stopped.
+/// Lets a scan skip other keyspaces: returns the next engine key at which the requested keyspace may have records. The
+/// scan has stopped at the key `met`, which belongs to another keyspace.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -80,8 +80,8 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// The fingerprints of records that the coordinator already has, and that this scan has not reached yet. Each maps
-    /// to its position in the coordinator's request.
+    /// Maps the coordinator's record fingerprints to their positions in its request. A fingerprint is removed when the
+    /// scan finds the matching record.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,

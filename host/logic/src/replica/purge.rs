@@ -49,8 +49,8 @@ fn marks(ports: Ports<'_>) -> Result<GcOutcome, StoreError> {
     Ok(GcOutcome::Watermarks(found))
 }
 
-/// Checks whether any hint of `epoch` or an earlier epoch is pending. If none is, syncs the store, so that a power cut
-/// can't bring such a hint back.
+/// Checks for pending hints from `epoch` or earlier. If there are none, syncs the store, so that deleted hints can't
+/// reappear after a power cut.
 fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<GcOutcome, StoreError> {
     let (mut keeps, mut least): (_, Option<Hlc>) = (None, None);
     ports.store.scan(Table::Hints, &[], None, &mut |key, _| {
@@ -83,7 +83,8 @@ struct Part<'a> {
 enum Verdict {
     /// The record is a tombstone, and is purged. The field is the tombstone's epoch.
     Purged(Epoch),
-    /// The record is a tombstone whose epoch, given here, the GC watermark has not reached yet.
+    /// The tombstone is too new to purge. The GC watermark must first reach the tombstone's epoch, which this variant
+    /// holds.
     Deferred(Epoch),
     /// The record stays: it is not a tombstone, or its keyspace never purges tombstones.
     Kept,
@@ -109,7 +110,7 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
 }
 
 impl Part<'_> {
-    /// Purges by following the tombstone index. Returns the key after which the next job resumes.
+    /// Purges the tombstones that the tombstone index lists. Returns the key after which the next job resumes.
     fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, watermark, after, .. } = self.purge;
         let (start, end) = tombstones::entries_span(*partition, watermark.epoch);

@@ -33,8 +33,8 @@ use core::ops::ControlFlow;
 /// The key prefix in [`Table::Digests`] under which damaged records are kept for analysis. The engine key follows it.
 pub const QUARANTINE: &[u8] = &[0x80];
 
-/// The key prefix in [`Table::Digests`] that marks a restored record as not yet compared. The engine key follows it,
-/// and the value is empty.
+/// The key prefix of scrub's markers in [`Table::Digests`]. A marker means that a restored record still needs a
+/// comparison with the other owners. The marker's key ends with the record's engine key, and its value is empty.
 const UNSURE: u8 = 6;
 
 /// The maximum number of damaged records that scrub reports for a bucket at once. The next scrub finds the rest.
@@ -43,7 +43,8 @@ pub const DAMAGED_MAX: usize = 64;
 /// After this many bytes of records, a scrub job stops scanning at the end of the current bucket.
 pub const SCAN_BYTES_MAX: u64 = 256 << 10;
 
-/// The maximum number of mismatching buckets that one scrub job reports, so that a wiped disk is checked in steps.
+/// The maximum number of buckets with wrong digests that one scrub job reports. On a wiped disk, this limit splits the
+/// check into steps.
 pub const SUSPECTS_MAX: usize = 64;
 
 /// Runs one disk job of a scrub.
@@ -125,7 +126,8 @@ fn first_key(partition: PartitionId, bucket: u16) -> u32 {
     (u32::from(partition.0) << 16) | u32::from(bucket)
 }
 
-/// Scans a partition from bucket `from` on, and reports the buckets that appear not to match their digests.
+/// Scans a partition, starting at the bucket `from`. Reports each bucket whose records seem to differ from its stored
+/// digest.
 fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     let end = first_key(partition, u16::MAX).checked_add(1).map(u32::to_be_bytes);
     let start = first_key(partition, from).to_be_bytes();

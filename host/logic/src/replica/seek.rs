@@ -19,8 +19,8 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Returns the engine key at which the next wanted keyspace starts, after all records whose keys begin with `prefix`.
-/// The callback `first` returns the lowest wanted keyspace id at or above its argument.
+/// Returns the engine key to which a skip scan seeks next. The seek skips all keys that begin with `prefix`, and lands
+/// on the next wanted keyspace. The callback `first(id)` returns the lowest wanted keyspace id that is at least `id`.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));

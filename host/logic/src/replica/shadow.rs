@@ -105,7 +105,8 @@ pub struct SampleValue {
     pub head: Bytes,
 }
 
-/// The plugin on trial in a keyspace, if the trial is running and compares it with the plugin `active`.
+/// Returns the keyspace's shadow plugin (a plugin on trial). Returns `None` unless the trial is running and uses the
+/// plugin `active` as its baseline.
 fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
@@ -125,7 +126,8 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Adds a conflict that the plugin `active` resolved from metadata, if the keyspace has a plugin on trial.
+    /// Records a conflict for the keyspace's plugin on trial to repeat, if there is such a plugin. The active resolver
+    /// decided this conflict from metadata alone.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -144,7 +146,8 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Adds a conflict that the plugin `active` resolved from values, if the keyspace has a plugin on trial.
+    /// Records a conflict for the keyspace's plugin on trial to repeat, if there is such a plugin. The active resolver
+    /// decided this conflict from the siblings' values.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
@@ -289,8 +292,8 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 }
 
 impl Sample {
-    /// Builds the example of one conflict. For a version's index, `kept` returns whether the active resolver and the
-    /// shadow resolver keep that version.
+    /// Builds an example of a conflict for the report of a resolver trial. The callback `kept(i)` returns two flags:
+    /// whether the active resolver keeps version `i`, and whether the shadow resolver does.
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {

@@ -59,8 +59,8 @@ pub enum End {
     Clean,
     /// The session repaired every difference that it found.
     Repaired,
-    /// Some records were not stored. Either the receiver of a moving partition refused some, or the local disk
-    /// repeatedly refused all.
+    /// The session ended with some records not stored. Either the new owner of a moving partition refused records, or
+    /// the local disk repeatedly refused every record.
     Partial,
     /// The session reached its limit on requests. The next session repairs the rest.
     StepLimit,
@@ -68,8 +68,8 @@ pub enum End {
     PluginDrift,
     /// The peer refused a request.
     Refused(SyncRefused),
-    /// This node has no digests for the compared range. Either a read of the local store failed, or the store has
-    /// records of a later epoch than the range covers.
+    /// This node can't compute its digests for the comparison. Either a read of the local store failed, or the store
+    /// has records that are newer than the compared epochs.
     Unready,
     /// An answer did not match its request.
     InvalidAnswer,
@@ -107,7 +107,7 @@ pub struct Session {
     plugin_hash: u64,
     nonce: u64,
     steps_max: u32,
-    /// This node's bucket digests, kept until the peer has answered the request that compares the root digests.
+    /// This node's bucket digests. The session keeps them while it waits for the peer to compare the root digests.
     local_digests: BucketDigests,
     /// Buckets that differ and have records on both owners. They are compared by sketches (digests of key slices).
     plan: VecDeque<u16>,
@@ -115,20 +115,21 @@ pub struct Session {
     bulk: Bulk,
     /// The buckets, taken from `plan`, that the current round trip compares.
     page: Vec<u16>,
-    /// The peer's lists of record fingerprints, for the buckets in which the peer may still lack records.
+    /// The fingerprints of the peer's records, one list per bucket. Only buckets that may still have records to send
+    /// are listed.
     lists: Vec<List>,
-    /// The engine key up to which this node has sent the records that the peer lacks. `None` until this node has
-    /// compared the peer's fingerprint lists with the local records.
+    /// The progress of sending: this node has sent the peer's missing records up to this engine key. `None` until this
+    /// node has compared the peer's fingerprints with the local records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
-    /// The engine key up to which this node has received the records that it requested from the peer.
+    /// The progress of fetching: the peer has delivered the requested records up to this engine key.
     received_upto: Bytes,
-    /// Whether the size limit cut off an answer from the peer. Such an answer omits some records that changed when the
-    /// peer merged this node's versions.
+    /// Whether the peer has truncated an answer to fit the size limit. The peer returns the records that changed when
+    /// it merged this node's versions. A truncated answer omits some of those records.
     truncated: bool,
-    /// The number of repeated comparisons of each bucket. A bucket is compared again if a requested record changed
-    /// during the session.
+    /// For each bucket, the number of times that its comparison was repeated. A comparison is repeated if a requested
+    /// record changes during the session.
     replaced: BTreeMap<u16, u8>,
     /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
     partition_bits: u8,
@@ -141,7 +142,7 @@ pub struct Session {
     refused: usize,
     /// The number of versions in the peer's last answer.
     offered: usize,
-    /// The number of consecutive answers from the peer of which the local disk stored no record.
+    /// The number of times in a row that the local disk refused every record in an answer from the peer.
     failed_merges: u32,
 }
 
@@ -151,8 +152,8 @@ enum Way {
     Pull,
 }
 
-/// The queues of buckets that are transferred whole, without a comparison. This node sends all its queued buckets
-/// before it fetches any.
+/// The queues of buckets to send and to fetch in full, without a comparison. This node finishes sending before it
+/// starts fetching.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
     /// Buckets to send, in ascending order.
@@ -185,17 +186,18 @@ impl Bulk {
 
 /// The maximum number of buckets that one request compares or transfers. The size limit may allow fewer.
 const PAGE_BUCKETS: usize = 64;
-/// The approximate maximum number of records that one request fetches by fingerprint. More records would not fit into
+/// The approximate maximum number of records that one anti-entropy request asks for. More records would not fit into
 /// the peer's answer.
 const WANTS_MAX: usize = 4_096;
 /// A bucket that keeps changing is compared this many times, and then fetched whole.
 const ATTEMPTS_MAX: u8 = 4;
-/// The session gives up when the local disk refuses all records of this many consecutive answers from the peer.
+/// The maximum number of failed merges in a row before an anti-entropy session gives up. A merge fails if the local
+/// disk refuses every record in the peer's answer.
 const FAILED_MERGES_MAX: u32 = 16;
 
 impl Session {
-    /// Starts a comparison of `range`. `plugin_hash` is a hash of the resolvers of its keyspaces, and `nonce` is
-    /// random.
+    /// Starts an anti-entropy session for `range`. `plugin_hash` identifies the resolvers of the compared keyspaces.
+    /// `nonce` is a random number.
     #[must_use]
     pub fn new(range: Range, plugin_hash: u64, nonce: u64, steps_max: u32, partition_bits: u8) -> (Self, SyncAction) {
         let session = Self {
@@ -224,7 +226,8 @@ impl Session {
         (session, SyncAction::Work(Work::Digests(range)))
     }
 
-    /// Turns the session into a handover by a former owner, which sends its records and merges none.
+    /// Makes the session send-only. A former owner uses this mode to hand over its records without merging the peer's
+    /// records.
     #[must_use]
     pub fn push_only(self) -> Self {
         Self { push_only: true, ..self }
@@ -256,14 +259,13 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // When this node fetches a moving partition, only records that the local disk refused make the session
-            // incomplete. The previous owners may refuse records, because their disks stay full until the move
-            // completes.
+            // A fetch of a moving partition is incomplete only if the local disk refused records. Refusals by the
+            // previous owners are tolerated, because their disks may stay full until the move completes.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
-        // Comparing the next buckets takes two requests: one to find the differences, and one to repair them.
+        // Stop unless the step limit allows two more requests: one to find differences, and one to repair them.
         if !self.push_only && self.stats.steps + 2 > self.steps_max {
             return SyncAction::Done(End::StepLimit);
         }
@@ -383,11 +385,11 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
-    /// Plans which records to hand over, from the peer's lists of fingerprints, one list per bucket.
+    /// Plans which records to hand over to the peer. The input is the peer's record fingerprints, one list per bucket.
     ///
-    /// The size limit of an answer may truncate lists. If the answer's first list is truncated, a retry would not list
-    /// more, so that list's bucket is sent whole. Any other truncated list is requested again, until it is complete or
-    /// is the first list of an answer.
+    /// The peer truncates lists that don't fit into its answer. If the first list is truncated, a retry can't help, so
+    /// this node sends that whole bucket. This node requests any other truncated list again. The list then arrives
+    /// complete, or eventually comes first in an answer.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -398,7 +400,8 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Drops the peer's fingerprint lists for the buckets that this node has finished reading, up to the key `next`.
+    /// Records that this node has read its records up to the key `next`. Discards the peer's fingerprints for the
+    /// finished buckets.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -406,8 +409,8 @@ impl Session {
         self.sent_upto = Some(next);
     }
 
-    /// Sends `records` to the peer. The same message requests records that this node lacks, as many as may fit into the
-    /// peer's answer.
+    /// Sends `records` to the peer, and requests this node's missing records in the same message. The request is
+    /// capped, so that the peer's answer is likely to fit the size limit.
     fn repair(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
         let Self { range, nonce, .. } = *self;
         self.stats.sent += records.len() as u64;
@@ -422,8 +425,8 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the received records from the list of records to fetch. The last request covered the first `asked`
-    /// buckets of that list, and the peer has answered up to the engine key `next`.
+    /// Removes the records that have just arrived from the fetch list. The last request covered the first `asked`
+    /// buckets of the fetch list. The peer's answer ends at the engine key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -437,9 +440,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // If a requested record did not arrive, a write or a repair has changed the record since the peer listed it.
-        // Compare the record's bucket again in two cases: a partition move needs every record, or a truncated answer
-        // omitted records.
+        // A requested record fails to arrive if a write or a repair changed it after the peer listed it. Compare its
+        // bucket again during a partition move, which needs every record. Also compare again if the peer has truncated
+        // an answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {

@@ -137,7 +137,8 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     Ok(engines)
 }
 
-/// Loads the adapters that are needed, in addition to `chain`, to read a store whose values have the encodings `forms`.
+/// Loads the extra storage adapters that are needed to read existing values. `forms` lists the encodings of those
+/// values, and `chain` holds the adapters that are already loaded.
 fn earlier(
     sandbox: &Sandbox,
     storage: &Storage,
@@ -170,7 +171,8 @@ fn earlier(
     Ok(earlier)
 }
 
-/// The options for the engine that a plugin selects or implements. `None` if the plugin does neither.
+/// Returns the store options for a plugin that selects or implements a storage engine. Returns `None` for any other
+/// plugin.
 ///
 /// # Errors
 /// When the plugin selects an engine that this binary lacks.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// How often the metadata cache is resized. The allocator takes a second to return freed memory, so a shorter period
-/// would evict twice for one excess.
+/// The interval between resizes of the metadata cache. The allocator takes a second to return freed memory. With a
+/// shorter interval, memory usage would still look too high, and the cache would shrink twice.
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn log(budget: &Budget) {

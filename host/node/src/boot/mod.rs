@@ -354,9 +354,9 @@ impl Booted {
         })
     }
 
-    /// Loads the digests of the records, on a blocking thread. If they are missing or damaged, it reads every record
-    /// once. Also returns the keys that scrub has restored but not yet compared with the other owners. `None` if the
-    /// node is stopped meanwhile.
+    /// Loads the anti-entropy digests on a blocking thread. Missing or damaged digests are rebuilt from all records.
+    /// Also returns the keys that scrub has restored but not yet compared with the other owners. Returns `None` if the
+    /// node is stopped during the load.
     async fn digests(
         &self,
         state: &State,
@@ -407,7 +407,7 @@ impl Booted {
     }
 }
 
-/// The error to exit with after the epoch log has fenced this process. `None` if the node has left as requested.
+/// Returns the error with which a fenced process exits. Returns `None` if the node has left the cluster on request.
 fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<anyhow::Error> {
     let is_final = |reason: &str| {
         let refusals = [Refusal::Removed { node }, Refusal::IdTaken { node }, Refusal::RolledBack { node }];

@@ -22,7 +22,8 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
             drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
-            // A node can't serve requests after it has left the cluster, so it waits for the drain period first.
+            // Delay the entry that completes this node's departure until the drain period ends. After that entry, the
+            // node can't serve requests.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

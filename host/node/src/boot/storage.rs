@@ -68,9 +68,9 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // The threads that an engine spawns run compactions, so they get a low priority. A plugin engine is exempt, because
-    // clients wait for its thread. A store with a shadow engine is exempt, because the speeds of the two engines are
-    // compared.
+    // Open the engine at low priority, so that its compaction threads inherit that priority. A plugin engine keeps
+    // normal priority, because clients wait for its thread. So does a store with a shadow engine, because the two
+    // engines' speeds are compared.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));
@@ -114,7 +114,8 @@ fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl F
 /// The owners of a partition get the same writes, and an engine stalls writes while it flushes a full memtable. With
 /// equal memtable sizes, all owners would flush at the same time, and stall the quorum.
 fn staggered(bytes: u64, node: NodeId) -> u64 {
-    // Multiply the node id by the golden ratio. The fractional parts spread evenly over 0..1 for any number of nodes.
+    // Give each node a different fraction between 0 and 1. The fractional parts of multiples of the golden ratio are
+    // evenly spread, for any number of nodes.
     let share = (node.0 as f64 * 0.618_033_988_749_895).fract();
     (bytes as f64 * (1.0 - 0.35 * share)) as u64
 }
@@ -146,7 +147,8 @@ fn value_samples(adapter: &ValueAdapter) -> [Sample; 5] {
     ]
 }
 
-/// The counters of the sandbox. They show that conflict resolution and the storage adapters do run in it.
+/// Returns the metrics of the WebAssembly sandbox. They let an operator confirm that resolvers and storage adapters run
+/// in the sandbox.
 fn samples(sandbox: &Sandbox, plugins: &Plugins) -> Vec<Sample> {
     let counters = sandbox.counters();
     let sample = |name: &'static str, help: &'static str, labels, value: u64| Sample {

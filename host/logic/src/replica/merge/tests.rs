@@ -112,7 +112,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
     let weak = |job| WriteJob { durability: Durability::Os, ..job };
     commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
     assert_eq!(disk.synced_record(&key("k")), Record::default());
-    // With `sync`, a duplicate and an outdated write each need an fsync, although they write nothing.
+    // Duplicate and outdated writes change nothing. With the durability level `sync`, they must still trigger an fsync.
     for job in [put("k", 1, 10), as_repair(put("k", 2, 5))] {
         let disk = Disk::default();
         commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);

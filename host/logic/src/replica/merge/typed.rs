@@ -31,8 +31,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // Writes to this record are refused, for example because reading the record failed. `Stored` is only a
-            // placeholder outcome, which `merge_group` replaces with the refusal.
+            // All writes to this record will be refused, for example after a read error. Return `Stored` as a
+            // placeholder: the function `merge_group` later replaces it with the refusal.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -57,7 +57,7 @@ impl Slot {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let made = match &apply.action {
-            // This replica stored the operation earlier, but the record that contained it was dropped or lost.
+            // This replica stored the operation earlier, but has since dropped or lost the resulting record.
             ApplyAction::Operate(_) if known.is_some_and(|known| !superseded.covers(known.dot)) => {
                 return WriteOutcome::Refused(Refused::Store);
             }
@@ -71,8 +71,8 @@ impl Slot {
                 }
                 made
             }
-            // This node applied the operation earlier, but the stored record lacks the result. So the local disk has
-            // lost data.
+            // The local disk has lost data: this node applied the operation earlier, but the stored record lacks the
+            // result.
             ApplyAction::Rewrite(dot) if !superseded.covers(*dot) || states.is_empty() => {
                 return WriteOutcome::Refused(Refused::DamagedRecord);
             }
@@ -129,11 +129,10 @@ impl Slot {
         }
     }
 
-    /// Collects the CRDT states that an operation starts from. The states come from two sources: the local record and
-    /// the coordinator's quorum read.
+    /// Collects the input states for a CRDT operation, from the local record and from the coordinator's quorum read.
     ///
-    /// A state from one source is omitted if the other source has superseded that state. The read's causal context
-    /// covers the versions that the read returned, but those versions do not count as superseded.
+    /// Skips local states that the quorum read shows as superseded, and vice versa. A version that the quorum read
+    /// returned is kept, although the read's causal context covers it.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));

@@ -31,12 +31,12 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // If this partition is finished, return an empty resume key. The next job then starts at the next partition that
-    // has records of dropped keyspaces.
+    // An empty resume key means that this partition is finished. The next job then picks the next partition that needs
+    // a sweep.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
-/// Deletes records of dropped keyspaces from `start` to the end of the partition, within the limits of one job. Returns
+/// Deletes one batch of the records that dropped keyspaces left in a partition, starting at the key `start`. Returns
 /// the number of deleted records, and the key at which to resume.
 fn remove_from(
     ports: Ports<'_>,
@@ -117,8 +117,8 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // A keyspace counts as dropped if it is unknown and its id is below the next unassigned keyspace id. The
-        // keyspace with the highest id is unknown too, but counts as newly created.
+        // Keep two of the five keyspaces in the digest table. The sweep must treat two others as dropped. It must spare
+        // the keyspace with the highest id, which looks newly created.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

@@ -104,7 +104,7 @@ fn merges_differ_only_if_clients_would_read_different_values() {
     let run = |merged: Merged, rules: FakeResolver| {
         Trial::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
-    // The active and the shadow resolver both merge the siblings to "aab", so no difference is reported.
+    // Both resolvers, active and shadow, merge the siblings into the value "aab". So the trial reports no difference.
     assert_eq!(run(Merged::Value("aab".into()), FakeResolver::Work), Findings { conflicts: 1, ..Findings::default() });
     let findings = run(Merged::Kept(vec![0, 1]), FakeResolver::Work);
     let sample = &findings.samples[0];

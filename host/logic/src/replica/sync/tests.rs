@@ -219,8 +219,8 @@ fn an_empty_owner_is_filled_from_either_side() {
     }
 }
 
-/// Keys with the same partition key share a bucket, which anti-entropy compares in slices. An initiator with few keys
-/// in the bucket chooses few slices. Each slice then covers many of the peer's keys.
+/// Anti-entropy must cope with very unequal owners. All keys with one partition key share a bucket, which is compared
+/// in slices. The initiator has few keys, so it chooses few slices. Each slice then covers many of the peer's keys.
 #[test]
 fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;

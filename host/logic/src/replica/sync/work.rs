@@ -13,26 +13,27 @@ use bytes::Bytes;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys in a slice, a subdivision of a bucket with its own digest. Finding one differing key costs
-/// the digests of all slices of the bucket, plus the record fingerprints of one slice.
+/// The target number of keys per slice. Anti-entropy splits a bucket into slices, each with its own digest. To find one
+/// differing key, the owners exchange all slice digests, and then the record fingerprints of one slice.
 pub const SLICE_KEYS: usize = 32;
 
 /// The maximum number of record fingerprints that the peer lists for one slice of a bucket. The limit bounds memory.
 ///
-/// The initiator chooses the number of slices from its own record count. So a slice can reach this limit if the
-/// initiator has far fewer records than the peer. The peer lists the rest after the initiator has received more
-/// records.
+/// A slice can reach this limit if the initiator has far fewer records than the peer. The initiator then chooses too
+/// few slices, because it counts only its own records. The peer lists the remaining fingerprints after the initiator
+/// has received more records.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
-/// The approximate limit on the bytes that one anti-entropy disk job reads, checked between buckets. The limit exists
-/// because the other owner and other sessions wait for the job.
+/// The approximate maximum number of bytes that one anti-entropy disk job reads. The job checks this limit between
+/// buckets. A longer job would delay the other owner and other sessions.
 const READ_BYTES_MAX: usize = 256 << 20;
 
-/// Runs one read of an anti-entropy session. The result has at most `bytes_max`, but always one record or bucket.
+/// Runs one store read for an anti-entropy session. The result is limited to `bytes_max` bytes, except that the first
+/// record or bucket is always included.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
     let scan = |range, nonce, whole| Scan { ports, range, nonce, whole };
-    // A node that fetches a moving partition must not mistake a damaged record for an absent record.
+    // During a partition move, the new owner must be able to distinguish damaged records from absent records.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
         Work::Digests(range) => Ok(Found::Digests(ports.digests.bucket_digests(*range))),
@@ -89,7 +90,8 @@ impl Scan<'_> {
         self.span(bucket..=bucket, &[], visit)
     }
 
-    /// Like [`Self::bucket`], but scans consecutive buckets and starts after the engine key `after`.
+    /// Visits the records of consecutive buckets, starting after the engine key `after`. Filters the records as
+    /// [`Self::bucket`] does.
     fn span(
         self,
         buckets: RangeInclusive<u16>,
@@ -231,7 +233,8 @@ fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
             }
             if bytes >= bytes_max {
                 more = true;
-                // The message is full. Keep scanning only to find out which of the peer's records this node lacks.
+                // No more records fit into the message. Keep scanning anyway, to find the records that only the peer
+                // has.
                 return if theirs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
             let Some(key) = Key::from_engine_key(seen.engine_key) else { return ControlFlow::Continue(()) };
@@ -257,8 +260,8 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // The answer has reached its size limit, so omit the remaining merged records. The initiator compares their
-            // buckets again.
+            // The answer is full, so omit the remaining merged records. The initiator will compare the buckets of those
+            // records again.
             more = true;
             break;
         }

@@ -68,8 +68,8 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Only check that the reply fits the memory limit for unread responses. The response body reserves the memory
-        // later, before this task yields.
+        // Check that the reply fits the memory limit for unread responses, but keep no reservation. The response body
+        // makes its own reservation before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }

@@ -38,8 +38,8 @@ const RESPONSE_BYTES: usize = 1 << 20;
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
 /// An upper bound on the size of a result, excluding values and tokens.
 const SMALL_RESULT_BYTES: usize = 64;
-/// The initial estimate of a result's size. The estimate is small enough that a session on an idle node may start its
-/// maximum number of concurrent operations.
+/// The assumed size of an operation's result when a session starts. Larger results lower a session's concurrency. This
+/// value is small enough to allow full concurrency on an idle node.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The most request messages that one poll reads before it yields to other sessions.
 const FRAMES_PER_POLL: usize = 64;
@@ -54,11 +54,12 @@ pub(super) struct Session<I = Inbound> {
     inbound: Option<I>,
     /// The operations that arrived in oversized messages.
     refused: Arc<Refused>,
-    /// The error that ended the request stream. The client receives it after the results of all started operations.
+    /// The error that ended the request stream. The client receives this error last, after the results of all started
+    /// operations.
     broken: Option<Status>,
     stopping: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     welcomed: bool,
-    /// Operations of the latest request message that wait because too many others are in flight.
+    /// Operations that were received but not started yet, because too many operations are in flight.
     waiting: std::vec::IntoIter<SessionOperation>,
     /// The number of operations that the event loop has not answered yet.
     in_flight: usize,
@@ -106,8 +107,8 @@ impl<I> Session<I> {
         }
     }
 
-    /// Whether the operations in flight and the unsent results are below the session's limit, so another may start. The
-    /// limit shrinks if recent results were large, so that future results fit into the available memory.
+    /// Whether the session may start another operation. Operations in flight and unsent results both count towards the
+    /// session's limit. The limit shrinks after large results, so that future results fit into the available memory.
     fn has_capacity(&self) -> bool {
         let window = (self.unread.available() / self.result_bytes).clamp(1, SESSION_WINDOW);
         self.in_flight + self.ready.len() < window
@@ -188,14 +189,15 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Errors do not update the estimated result size, because an error may replace a result that was too large.
+            // Ignore errors when estimating the size of results. A small error may stand for a result that was too
+            // large to send.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
                 // The estimated result size decays, so a large result stops mattering after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Dequeuing a result releases its memory reservation. The response body makes a new reservation within the
-            // same poll.
+            // Dequeuing a result releases the memory reserved for it. The response body reserves that memory again
+            // before this task yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

@@ -1,5 +1,5 @@
-//! The handlers that read and write single keys: raw bodies under `/v1`, and `/get` and `/set` for a first try with a
-//! browser or `curl`.
+//! The HTTP handlers that read and write single keys. The routes under `/v1` carry the raw value as the body. The
+//! routes `/get` and `/set` are for quick experiments with a browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
 use super::params::{Params, keyspace_and_key, token_of};
@@ -38,7 +38,8 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// Headers that make a write conditional or partial. Ignoring one would replace a value against the client's will.
+/// The unsupported headers that ask for a conditional or partial write. Ignoring such a header could overwrite a value
+/// that the client meant to keep.
 const UNSUPPORTED: [HeaderName; 4] = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE];
 
 /// The query parameters that every write accepts.
@@ -60,7 +61,8 @@ pub(super) async fn get(
     answer(&handle, found.await.map(|found| raw(found, "application/octet-stream")))
 }
 
-/// `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=` and [`WRITE_PARAMS`], the value as body.
+/// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=`. The body is the value to write. The
+/// query may also have the parameters in [`WRITE_PARAMS`].
 pub(super) async fn put(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -114,7 +116,7 @@ pub(super) async fn get_text(
     answer(&handle, found.await.map(|found| raw(found, "text/plain; charset=utf-8")))
 }
 
-/// `GET|POST /set?key=&value=`. A POST may have the value, or a form with both, as its body.
+/// Handles `GET|POST /set?key=&value=`. The body of a POST may carry the value, or a form with the key and the value.
 pub(super) async fn set_text(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -156,8 +158,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Only check that the reply fits the memory limit for unread responses. The response body reserves the memory
-    // later, before this task yields.
+    // Check that the reply fits the memory limit for unread responses, but keep no reservation. The response body makes
+    // its own reservation before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

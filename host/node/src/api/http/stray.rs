@@ -21,8 +21,8 @@ pub(super) async fn speaks_http2(stream: &Stream) -> bool {
     // A TLS connection needs no check, because the TLS handshake has already rejected HTTP/2 clients.
     let Some(stream) = stream.plain() else { return false };
     let mut head = [0; 4];
-    // One peek is enough, because clients send the HTTP/2 preface in one piece. If the preface arrives split, the
-    // HTTP/1 parser rejects it.
+    // One peek at the socket is enough to detect HTTP/2, because clients send the preface in one piece. A split preface
+    // goes undetected, and the HTTP/1 parser then rejects the connection.
     matches!(stream.peek(&mut head).await, Ok(4) if head == *b"PRI ")
 }
 

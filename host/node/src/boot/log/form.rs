@@ -19,7 +19,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    /// The log line without its timestamp. Repetitions of a message are detected by this text.
+    /// Strips the timestamp from a log line. The logger compares the remaining text to detect repeated messages.
     pub(super) fn without_time(self, line: &[u8]) -> &[u8] {
         let end = match self {
             Self::Text => b' ',

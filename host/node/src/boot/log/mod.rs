@@ -85,7 +85,8 @@ fn directives(level: &str) -> String {
     format!("warn,{OPENRAFT_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
 
-/// The modules that were top-level in earlier releases, grouped by their current parent module.
+/// Maps each parent module to the modules that have moved into it from the top level. Log filters from earlier releases
+/// use the old paths.
 const MOVED_MODULES: [(&str, &[&str]); 8] = [
     ("os", &["clock", "priority", "memory", "lifecycle"]),
     ("format", &["size", "keys", "fault", "warning", "cursor", "token", "items"]),

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// A message that has not occurred for this long is written again at its next occurrence.
+/// After this long without a repetition, the logger treats a message as new and writes its next occurrence.
 const QUIET: Duration = Duration::from_secs(10);
 /// How often a message that keeps repeating is written, with its count.
 const SUMMARY_PERIOD: Duration = Duration::from_secs(600);
@@ -32,7 +32,8 @@ struct Tracked {
 }
 
 impl Tracked {
-    /// When the message's repetition count must be logged or, without repetitions, when its entry expires.
+    /// The time at which the logger must write this message's repetition count. If the message was not repeated, the
+    /// logger forgets the message at that time.
     fn due(&self) -> Instant {
         (self.last_seen + QUIET).min(self.written + SUMMARY_PERIOD)
     }

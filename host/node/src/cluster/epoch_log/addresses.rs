@@ -24,8 +24,8 @@ const LATER_WAIT: Duration = Duration::from_millis(500);
 
 type ProbeResult = Result<(Status, Process), WireError>;
 
-/// Probes the known addresses: the leader, the seeds, those that other nodes have reported, and the members. Returns
-/// the addresses that responded, in that order, and the last error.
+/// Probes addresses in this order of preference: the leader, the seed nodes, addresses reported by other nodes, and the
+/// members. Returns the responding addresses in that order, and the last error.
 pub(super) async fn discover(core: &Core, reported: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
     let state = core.state.borrow().clone();
     let leader = core.leader_address().map(|(_, leader)| leader);
@@ -94,7 +94,8 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
     }
 }
 
-/// Returns a refusal of the join if the member to which the epoch log assigns `address` still runs there.
+/// Refuses a join if `address` is still in use by the member `other`. The epoch log lists that member as the holder of
+/// the address.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let boot_id = if other == core.options.node {

@@ -19,12 +19,13 @@ use tracing::{info, warn};
 
 /// The timeout of a join request.
 const ANSWER_WAIT: Duration = Duration::from_secs(8);
-/// The first and the longest pause of the exponential backoff between two rounds of join requests.
+/// The initial and maximum delay of the exponential backoff between rounds of join requests.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time between two log lines that report why this node is still waiting to join the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// How long this node waits to replicate the entry that admitted it, before it sends another join request.
+/// After its admission, this node waits this long for the admission to appear in its copy of the log. On a timeout, the
+/// node sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
@@ -66,8 +67,8 @@ pub(super) async fn join(core: Arc<Core>) {
     keep_addresses(&core).await;
 }
 
-/// Registers this node's addresses again whenever the epoch log lists different addresses for this node. That happens
-/// if another member took over an address while this node was unreachable.
+/// Registers this node's addresses again whenever the epoch log's copy is wrong. The copy becomes wrong if another
+/// member takes over an address while this node is unreachable.
 async fn keep_addresses(core: &Arc<Core>) {
     let mut state = core.state.clone();
     let (mut reported_addresses, mut reported) = (BTreeSet::new(), false);
@@ -102,8 +103,9 @@ enum JoinError {
     Later(String),
 }
 
-/// Tries to join through this node, if it is the leader, and then through each reachable node, until a response admits
-/// or rejects this node. `reported_addresses` collects the member addresses that other nodes report.
+/// Runs one round of join attempts, and stops at the first admission or rejection. If this node is the leader, it first
+/// handles its own request. It then tries each reachable node. `reported_addresses` collects the member addresses that
+/// other nodes report.
 async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
@@ -160,8 +162,8 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     if core.is_leader() {
         return admit(core, &join, release).await;
     }
-    // Record the joining node's address before looking up the leader. This node may have just restarted, so its last
-    // known leader may be outdated.
+    // Record the sender's address before looking up the leader's address. The sender may be the last known leader,
+    // restarted at a new address.
     core.discovered.record_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
@@ -188,8 +190,8 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // The cluster's feature level may rise between this check and the commit of the join. A joining node that is too
-    // old for the new level then can't apply the log. That node retries its join and fails this check, so it never
+    // This check can race with a rise of the cluster's feature level, but the race is harmless. A node that is too old
+    // for the new level can't apply the log, so it retries its join. The retry fails this check, and the node never
     // becomes active.
     let level = core.state.borrow().level;
     if release.level < level {

@@ -1,7 +1,8 @@
-//! The encoding of everything that the epoch log stores or sends: a format byte, then the value in postcard format.
+//! Encodes everything that the epoch log stores or sends: a format byte, then the value in postcard format.
 //!
-//! Later releases can extend two things. The cluster state can get new fields at its end, and starts with its feature
-//! level unless that level is 0. A message can be followed by an extension, which older releases neither send nor read.
+//! Later releases can extend the encoding in two ways:
+//! - They can append fields to the cluster state. The state starts with its feature level, unless that level is 0.
+//! - They can append an extension to a message. Older releases neither send nor read extensions.
 
 use mks_logic::port::StoreError;
 use serde::Serialize;
@@ -13,8 +14,8 @@ const FORMAT: u8 = 7;
 ///
 /// An old release rejects this unknown byte, and so can't silently ignore the fields that newer levels have added.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Zeros appended to a cluster state from an earlier release, so that fields added since that release decode as zero.
-/// Each new field consumes one byte.
+/// Zero padding that lets this release decode a cluster state from an earlier release. Each field that the old state
+/// lacks reads one byte of padding, and decodes as zero.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
 /// Why a value could not be encoded or decoded.

@@ -50,8 +50,8 @@ impl Identity {
     }
 }
 
-/// Durably records a start of the node on a data directory that holds the epoch log up to `epoch`. This must happen
-/// before the cluster receives the boot id, and before the node stores any newer data.
+/// Durably stores the boot id of this process. `epoch` is the latest epoch in the data directory's epoch log. Call this
+/// function before sending the boot id to the cluster, and before storing any newer data.
 pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Result<BootIds, StoreError> {
     let mut boot_ids: BootIds = match store.get(Table::Meta, BOOT_IDS_KEY)? {
         Some(bytes) => decode("openings", &bytes)?,

@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// The longest time between two checks of whether the leader should query the members' feature levels.
+/// The leader checks at least this often whether it needs to query the members' feature levels.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for querying the feature level of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// The initial and maximum backoff between two rounds of querying the members' feature levels.
+/// The initial and maximum delay between rounds in which the leader queries the members' feature levels.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -73,8 +73,8 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// The highest feature level that `node` supports, if the response came from its process with `boot_id`. A node of the
-/// first release sends no boot id, so the result is `None`.
+/// Returns the highest feature level that `node` has reported. Returns `None` unless the report carries the expected
+/// `boot_id`. Nodes that run the first release never report a boot id.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -91,7 +91,8 @@ async fn raise(core: &Core, entry: Entry) {
 
 /// Logs which members keep the cluster's feature level from rising, whenever that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // While the cluster is still forming, a low feature level is a problem only if access control must be turned on.
+    // A cluster that is still forming needs a higher feature level only to turn on access control. Otherwise there is
+    // nothing to report.
     if state.ring.is_none() && !core.options.users {
         return;
     }

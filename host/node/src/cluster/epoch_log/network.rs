@@ -118,8 +118,8 @@ pub(super) struct Connection {
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
-    /// The last heartbeat that the peer acknowledged, and the heartbeat's time. `None` if this node has since sent the
-    /// peer another message.
+    /// The last heartbeat that the peer acknowledged, with its time. Sending any other message to the peer resets this
+    /// field to `None`.
     last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
@@ -308,7 +308,8 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // A rejection of a snapshot's first chunk is an ordinary failure, because there is no transfer to restart.
+        // If the follower rejects the first chunk of a snapshot, there is no transfer to restart. So the error is a
+        // plain `Unreachable`.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

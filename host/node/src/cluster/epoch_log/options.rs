@@ -34,7 +34,8 @@ pub struct Options {
     pub epoch_period: Duration,
     /// Whether this node, as the leader, accepts new nodes into a running cluster without an operator's approval.
     pub auto_accept: bool,
-    /// If this node forms the cluster, it turns on access control before the cluster serves requests.
+    /// Whether to turn on access control before a new cluster serves requests. Applies only if this node forms the
+    /// cluster.
     pub users: bool,
     pub timing: Timing,
     /// The highest feature level that this node supports: [`mks_logic::cluster::LEVEL`], except in upgrade tests.

@@ -123,8 +123,8 @@ impl RaftLog {
         answer.map(Bytes::from)
     }
 
-    /// The random id of this start of the node. The cluster has admitted this start once the cluster state lists the id
-    /// as [`mks_logic::cluster::Member::boot_id`].
+    /// Returns the boot id, a random number that identifies this run of the node. The run is admitted once the cluster
+    /// state lists that number in [`mks_logic::cluster::Member::boot_id`].
     #[must_use]
     pub fn boot_id(&self) -> u128 {
         self.core.boot_id

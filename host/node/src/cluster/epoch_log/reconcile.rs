@@ -22,12 +22,13 @@ use tracing::{info, warn};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a change of Raft's membership.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
-/// The first and the longest pause of the exponential backoff after a failed change of Raft's membership.
+/// The initial and maximum delay of the exponential backoff after a Raft membership change fails.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A new leader waits this long before it changes the voters, so that all live voters can respond first.
 const ANSWERS_WAIT: Duration = Duration::from_secs(2);
-/// A learner may become a voter if it lags by at most this many entries, so that it can join the next majority at once.
+/// A learner may become a voter only if it lags by at most this many log entries. A voter with so little lag can help
+/// to commit new entries at once.
 const VOTER_LAG_MAX: u64 = 64;
 /// How long the leader of a new cluster waits for learners to become voters before it assigns partitions anyway.
 const VOTERS_WAIT: Duration = Duration::from_secs(15);
@@ -168,8 +169,8 @@ async fn reconcile_members(core: &Core, state: &State, seen: &mut Observed) {
     seen.backoffs.record(what, changed, Instant::now());
 }
 
-/// The next change of Raft's membership, with a human-readable description. `None` if no change is needed, or no
-/// majority is available to commit one.
+/// Returns the next Raft membership change, with a human-readable description. Returns `None` if no change is needed,
+/// or if too few voters are available to commit a change.
 fn next_change(
     core: &Core,
     metrics: &RaftMetrics<u64, BasicNode>,
@@ -210,7 +211,8 @@ fn next_change(
     (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), what))
 }
 
-/// The exponential backoff of each failed membership change, by its description. Only the first failure is logged.
+/// Maps the description of each failed Raft membership change to its exponential backoff. Only the first failure of a
+/// change is logged.
 #[derive(Default)]
 struct Backoffs(BTreeMap<String, (Instant, Duration)>);
 
@@ -251,7 +253,8 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Obs
     left.into_iter().filter(is_due).collect()
 }
 
-/// Whether Raft already has all the voters that it would get if every member were caught up and reachable.
+/// Whether Raft's set of voters is complete. The target set is computed as if every member were caught up and
+/// reachable.
 fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();

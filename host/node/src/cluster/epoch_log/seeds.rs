@@ -41,8 +41,8 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
                 SeedStatus::Cluster(0) => silent.retain(|other| *other != address),
                 SeedStatus::Cluster(cluster) => return Err(StartError::ClusterExists { address, cluster }),
                 SeedStatus::Refused(reason) => return Err(StartError::SeedRefused { address, reason }),
-                // A seed address that does not respond may be another name for this node, which does not serve calls
-                // yet.
+                // Don't wait for a seed address that points to this node itself. This node does not serve calls yet, so
+                // it can't respond.
                 SeedStatus::NoResponse(_) if options.wire.is_own(&address).await => {
                     silent.retain(|other| *other != address)
                 }

@@ -110,7 +110,8 @@ impl Core {
 /// Waits until the cluster state changes or `deadline` passes.
 pub(super) async fn changed(state: &mut watch::Receiver<Arc<State>>, deadline: Instant) {
     if let Ok(Err(_)) = timeout_at(deadline, state.changed()).await {
-        // The log has stopped, and the calling task is about to be aborted. Sleep, so that the caller does not spin.
+        // The epoch log has stopped, and the calling task will soon be aborted. Sleep until the deadline, so that the
+        // caller does not busy-loop.
         tokio::time::sleep_until(deadline).await;
     }
 }

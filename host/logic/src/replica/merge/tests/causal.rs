@@ -11,7 +11,7 @@ fn cart() -> Key {
     Key { keyspace: CARTS, ..key("cart") }
 }
 
-/// Builds a client's write as its coordinator stores it, at clock `at`. Its dot is not allocated yet.
+/// Builds the job with which a coordinator stores a client's write at time `at`. The write has no dot yet.
 fn local_write(at: u64, value: &str, superseded: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
     WriteJob { allocate_dot: Some(at), superseded: superseded.clone(), policy: policy(), ..job(&cart(), version) }
@@ -21,7 +21,8 @@ fn policy() -> Policy {
     formed(1, (1, 1, 1)).keyspaces[&CARTS].policy()
 }
 
-/// A copy of `job` with its allocated dot, as another owner receives it from the coordinator or from a hint.
+/// Copies a write job and fills in its dot. Other owners receive the write in this form, from the coordinator or from a
+/// hint.
 fn replicated(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
     let mut job = WriteJob { allocate_dot: None, fresh, ..job.clone() };
     job.version.dot.counter = counter;
@@ -272,8 +273,8 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let one = replicated(&local_write(11, "eggs", &seen), 11, false);
     let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
     commit_group(&here, &[one.clone(), two.clone()]);
-    // Anti-entropy sends a record's versions one by one, and the superseded dots with the last version. Here the last
-    // version arrives alone, as if the receiver's disk had refused the first version.
+    // Anti-entropy sends a record's versions one by one. The last version carries the record's superseded dots. Deliver
+    // only the last version, as if the receiver's disk had refused the first.
     let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -22,8 +22,8 @@ fn shown(disk: &Disk) -> Vec<String> {
 }
 
 proptest! {
-    /// Three owners receive the writes in different orders and groups, with duplicates and gaps. Then they exchange
-    /// their merged versions.
+    /// Three owners receive the writes in different orders and batches. Some writes are duplicated or lost. The owners
+    /// then exchange their merged versions.
     #[test]
     fn owners_that_merge_independently_converge_to_the_same_bytes(
         writes in prop::collection::vec((1u64..4, 1u64..9, "a|b|c|d|a b|b d"), 1..9),

@@ -1,5 +1,5 @@
-//! Alters a keyspace's settings, and previews the partition moves that new settings would cause. Moves mainly result
-//! from a new replication factor.
+//! Alters a keyspace's settings, and previews which partitions would move as a result. Partitions move mainly when the
+//! replication factor changes.
 
 use super::AdminService;
 use super::keyspaces::{changed_keyspace, keyspace_response, named};
@@ -81,8 +81,9 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
     }
 
-    /// Applies `changes` to a keyspace's definition. Returns its id, its effective N, R and W, and the new definition.
-    /// If the requested N, R and W need a ring change, the old ones stay effective until that change completes.
+    /// Applies `changes` to a keyspace's definition. Returns the keyspace's id, its effective N, R and W, and the new
+    /// definition. New values of N, R and W may need a ring change. They then take effect only when the ring change
+    /// completes.
     fn altered(
         &self,
         state: &State,

@@ -9,7 +9,7 @@ use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
 
-/// The default replication factor. It is lowered if the ring has fewer owners per partition.
+/// The default replication factor of a keyspace. The default is capped at the ring's number of owners per partition.
 const N_DEFAULT: u8 = 3;
 const RESOLVER_DEFAULT: &str = "lww";
 /// The resolver that leaves siblings to readers.
@@ -92,7 +92,8 @@ fn find_plugin(handle: &Handle, name: &str, typed: bool) -> Result<(String, Reso
     if let Some(found) = builtin().find(|(known, ..)| known == name) {
         return Ok(found.clone());
     }
-    // Read the epoch log directly: the event loop's state may lack a plugin whose installation has just completed.
+    // Read the cluster state directly from the epoch log. The event loop's copy may not list a newly installed plugin
+    // yet.
     let state = handle.epoch_log.watch().borrow().clone();
     if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
         return Ok((plugin.full_name(), hash, plugin.role));

@@ -17,7 +17,8 @@ pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Returns a function that signs epoch log entries as the request's caller, and the request's message.
+/// Splits a gRPC request into a signing function and the request's message. The function signs epoch log entries on
+/// behalf of the caller.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
@@ -34,7 +35,8 @@ pub(super) fn name_of(definition: Option<&KeyspaceDefinition>) -> &str {
     definition.map_or("", |definition| &definition.name)
 }
 
-/// Without the right `observe`, a user sees only what a client needs to route its requests.
+/// Filters the node's status by the caller's access rights. A caller who lacks the `observe` right sees only the fields
+/// needed to route requests.
 pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusResponse {
     if caller.permit(&caller.state()).shows(Right::Observe, "") {
         return status;
