@@ -31,8 +31,8 @@ const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Splits `socket` into a gossip sender and receiver. Must be called within a tokio runtime.
 ///
-/// `key` is the cluster key and `cluster` the cluster id. A node has both before it has an incarnation, but sends
-/// nothing until then.
+/// `key` is the cluster key, and `cluster` is the cluster id. The node sends no gossip until the epoch log has granted
+/// this process an incarnation number.
 ///
 /// # Errors
 /// If the socket can't be set to non-blocking, or the system has no random bytes.
@@ -63,7 +63,8 @@ pub fn open(
 
 /// The sending half of the gossip socket.
 pub struct GossipSender {
-    /// A std socket, because a tokio socket refuses to send until the reactor has seen it become writable.
+    /// A standard library socket, which can send immediately. A tokio socket can't send until tokio has seen the socket
+    /// become writable.
     socket: StdUdpSocket,
     is_ipv6: bool,
     encryptor: Encryptor,
@@ -94,7 +95,8 @@ impl GossipSender {
         self.is_ipv6
     }
 
-    /// Maps an IPv4 address to IPv6 if this is an IPv6 socket, which reaches IPv4 peers only by mapped addresses.
+    /// Converts a destination address into a form that this socket can reach. An IPv6 socket needs IPv4 addresses in
+    /// their IPv6-mapped form.
     fn reachable(&self, to: SocketAddr) -> SocketAddr {
         match to {
             SocketAddr::V4(v4) if self.is_ipv6 => SocketAddr::from((v4.ip().to_ipv6_mapped(), v4.port())),

@@ -1,11 +1,14 @@
-//! Continuation tokens for ranges, scans and watches. Every node accepts them, also after the cluster has changed.
+//! Continuation tokens for range reads, scans and watches. A token works on every node, even after the cluster changes.
 //!
 //! ```text
-//! 1 | check 8 | position
+//! format version (1 byte) | checksum (8 bytes) | position
 //! ```
 //!
-//! The check is a hash of the cluster, the query and the position, so a token that is damaged or from another query is
-//! rejected. The position is a sort key in a range, an engine key in a scan, and a list of cursors in a watch.
+//! The checksum covers the cluster id, the query and the position. It detects damaged tokens and tokens of other
+//! queries.
+//!
+//! A range read stores a sort key as its position. A scan stores a storage engine key, and a watch stores a list of
+//! cursors.
 
 use blake3::Hasher;
 use bytes::Bytes;
@@ -58,8 +61,8 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
     end.map_or(&[], |end| &span.start[..end])
 }
 
-/// Encodes the page token that continues a range or scan at the key `boundary`. `span` may be any key range within that
-/// query.
+/// Encodes the token for the next page of a range read or scan. That page starts at the key `boundary`. `span`
+/// identifies the query, and may be any key range that the query covers.
 #[must_use]
 pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
     Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
@@ -74,8 +77,8 @@ pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Resu
     Ok([scope(span, scans), position].concat().into())
 }
 
-/// Encodes the current positions of a watch as a resume token. `polls` holds the next request for each watched
-/// partition, and must not be empty.
+/// Encodes the token with which a client can resume a watch. `polls` must not be empty: it holds the next request for
+/// each watched partition.
 #[must_use]
 pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();

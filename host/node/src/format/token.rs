@@ -137,7 +137,8 @@ impl Tokens {
     }
 }
 
-/// Creates the tokens for the reply to one request. The signer is empty if the reply needs no tokens.
+/// Creates the tokens for the reply to one request, such as causal context tokens. Holds `None` if the reply needs no
+/// tokens.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -146,8 +147,8 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// Set if the request is a paged range read or scan. Holds a key range within the query, and a flag that is true
-    /// for a scan.
+    /// The query for which page tokens are created, as (key range, whether the query is a scan). `None` unless the
+    /// request is a range read or a scan.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
@@ -212,7 +213,8 @@ impl TokenSigner {
         list.zip(rest).map(encode).unwrap_or_default()
     }
 
-    /// The context token for the batch item at index `part`, which is 0 for a single key. Empty if there is no context.
+    /// Signs a key's causal context, and returns the token. Returns an empty token if there is no context. `part` is
+    /// the key's index in a batch request, or 0 in a single-key request.
     #[must_use]
     pub fn sign(&self, part: usize, context: Option<&Context>) -> Bytes {
         let of = |signer: &SignerState, context: &Context| {

@@ -9,7 +9,7 @@ pub use mks_proto::v1::Warning;
 pub enum Scope {
     /// The warning comes from one node's own view, so a diagnosis must query all nodes.
     Node,
-    /// The warning comes from the replicated cluster state, so a diagnosis needs to query only one node.
+    /// The warning comes from the replicated cluster state, so querying any one node is enough to find the warning.
     Cluster,
 }
 

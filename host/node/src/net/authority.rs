@@ -26,7 +26,7 @@ const NAME_INDEX: usize = 1;
 /// Limits the length of an HPACK integer. The HTTP/2 library rejects longer integers too.
 const SHIFT_MAX: u32 = 21;
 
-/// Parses the frames that one client sends, and rewrites authorities that are lists of addresses.
+/// Parses one client's HTTP/2 frames, and rewrites each `:authority` header that lists several addresses.
 #[derive(Debug)]
 pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
@@ -114,8 +114,8 @@ enum Part {
     /// The first byte of an HPACK header field.
     #[default]
     Field,
-    /// The parser is reading an HPACK integer with no string after it: the table index of a whole header field, or a
-    /// new size for the dynamic table.
+    /// The parser is reading an HPACK instruction that consists of only an integer. That integer is the table index of
+    /// a header, or the dynamic table's new size.
     Known,
     /// The HPACK table index of a header's name. Zero means that a literal name follows.
     NameIndex,
@@ -133,11 +133,12 @@ struct Block {
     part: Part,
     /// The integer being decoded, or the remaining length of the current string.
     number: usize,
-    /// Zero until the first byte of an HPACK integer is read. After that, one more than the left shift for the
-    /// integer's next seven bits.
+    /// The progress in decoding a multi-byte HPACK integer, or zero between integers. Each further byte adds seven bits
+    /// to the integer, at bit position `shift - 1`.
     shift: u32,
     huffman: bool,
-    /// Whether the current field is `:authority`. While the name is being read, whether it matches so far.
+    /// Whether the header being parsed is `:authority`. For a partly read header name, this is true if the bytes so far
+    /// match.
     authority: bool,
     /// Whether the parser is inside the brackets of an IPv6 address, where `%` is legal.
     bracket: bool,
@@ -271,8 +272,8 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Builds the bytes that a test client sends on one connection. The same header block appears in every kind of
-    /// HTTP/2 header frame, and also as a request body.
+    /// Builds the bytes that a test client sends on one connection. The client repeats one header block in every kind
+    /// of HTTP/2 header frame. The client also sends that block as a request body.
     fn connection(authority: &str, by_name: bool) -> Vec<u8> {
         let block = block(authority, by_name);
         let (first, second) = block.split_at(block.len() / 2);

@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// Requests and responses up to this size are accepted until the memory in use reaches twice the budget. Small requests
-/// therefore still succeed while large requests are rejected.
+/// Requests and responses up to this size may exceed the memory budget, until usage reaches twice the budget. Small
+/// requests therefore still succeed while large requests are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// If this node notices a message timeout more than this long after the deadline, the node itself was not reading. The
-/// timeout then restarts instead of failing the call.
+/// Detects that this node, and not the client, delayed an incoming message. If the node notices the message's timeout
+/// more than this much too late, the timeout restarts.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received
@@ -98,11 +98,11 @@ impl Drop for Share {
     }
 }
 
-/// The request body of a gRPC call, charged to the memory budget. The charge covers the partly received message and any
-/// data that arrived with that message.
+/// A gRPC request body whose buffered bytes count against the memory budget. These bytes are the partly received
+/// message, plus any data that arrived with that message.
 ///
-/// The bytes of earlier messages are released when the gRPC service polls for more data, because the service has
-/// consumed those messages by then.
+/// When the gRPC service polls for more data, it has consumed all earlier messages. Their bytes are then returned to
+/// the budget.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,

@@ -1,13 +1,13 @@
-//! Raises the limit on open files, and derives the connection limit from it. Connections and store files share that
-//! limit.
+//! Raises the process's limit on open files, and derives the connection limit from it. Sockets and the store's files
+//! both count as open files.
 
 use std::io;
 use std::sync::LazyLock;
 
 /// The most open connections on one port, however high the file limit is.
 const CONNECTIONS_MAX: u64 = 4_096;
-/// Each of the three ports gets a quarter of the file limit. The store and the outgoing peer streams get the last
-/// quarter.
+/// The limit on open files is split into this many equal parts. Each of the node's three listening ports gets one part.
+/// The store and the outgoing peer connections share the last part.
 const PARTS: u64 = 4;
 /// The assumed file limit if the operating system reports none. It is the usual limit of a shell.
 const FILES_USUAL: u64 = 1_024;
@@ -45,7 +45,8 @@ fn connections_of(files: u64) -> usize {
     (files / PARTS).clamp(1, CONNECTIONS_MAX) as usize
 }
 
-/// Raises the soft limit, which shells keep low for old programs, to the hard limit. Returns the resulting soft limit.
+/// Raises the soft limit on open files to the hard limit, and returns the new soft limit. Shells keep the soft limit
+/// low for the sake of old programs.
 #[expect(unsafe_code, reason = "the standard library does not have these two calls")]
 fn raise() -> io::Result<u64> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };

@@ -40,8 +40,8 @@ pub const STOP_GRACE: Duration = Duration::from_secs(5);
 /// The pause after `accept` fails, which is usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of connections that the HTTP port accepts beyond its limit, each for at most [`SPARE_TIME`]. A liveness
-/// probe must get a response even if clients hold all regular connections.
+/// Extra HTTP connections that let liveness probes through when clients hold all regular connections. Each extra
+/// connection is closed after at most [`SPARE_TIME`].
 const SPARE_MAX: usize = 32;
 const SPARE_TIME: Duration = Duration::from_secs(1);
 
@@ -186,8 +186,8 @@ pub(crate) async fn linger(mut stream: Stream) {
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// Wraps a stream whose first bytes (`head`) were already read, and yields those bytes again before the rest. The
-/// callback `change` may modify any byte before the reader gets it.
+/// A stream that replays the bytes already read from it (`head`), and then continues with the unread bytes. The
+/// callback `change` may modify any byte before the reader gets that byte.
 #[derive(Debug)]
 pub(crate) struct Rewound<S, F, const N: usize> {
     head: [u8; N],

@@ -1,8 +1,10 @@
-//! Charges a response body to the memory budget until it has been written to the client.
+//! Counts a response body against the memory budget until the body has been written to the client.
 //!
-//! HTTP libraries take a whole frame, however little of it flow control lets them send. A frame therefore counts until
-//! its last byte is written. The libraries get it in chunks, so that a slow client can be distinguished from a stalled
-//! one.
+//! A body consists of frames. HTTP libraries buffer a whole frame even while flow control blocks sending. So each frame
+//! stays counted until its last byte is written.
+//!
+//! Each frame is passed to the library in chunks. The progress from chunk to chunk distinguishes a slow client from a
+//! stalled client.
 
 use super::unread::{Pool, Reservation, Unread, Unwritten};
 use bytes::Bytes;
@@ -23,8 +25,8 @@ pub(crate) struct Outgoing<B> {
     pool: Pool,
     /// The part of the current body frame that the HTTP library has not received yet.
     rest: Bytes,
-    /// Whether the first frame of the response body was sent. Later frames are charged to the memory budget even if
-    /// they are small, because a streaming response may have much more data buffered.
+    /// Whether the response body has sent its first frame. After that, even small frames count against the memory
+    /// budget, because a streaming response may buffer much more data.
     has_begun: bool,
 }
 

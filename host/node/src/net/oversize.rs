@@ -27,8 +27,8 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Removes and returns the errors for oversized messages that were not yet reported to the client. There is one
-    /// error per oversized message. In the request body, an empty message replaces each oversized message.
+    /// Takes the errors that the client has yet to receive, one for each oversized message. The session handler sees an
+    /// empty message where each oversized message was.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -39,8 +39,8 @@ impl Refused {
 pub(super) struct Bounded<B> {
     body: B,
     bytes_max: usize,
-    /// Collects the operations of oversized messages on a `Kv.Session` stream, which then continues. `None` for other
-    /// calls, which fail at the first oversized message.
+    /// Collects the ids of operations in oversized messages, so that a `Kv.Session` stream can fail those operations
+    /// and continue. `None` for other gRPC methods, where an oversized message fails the whole call.
     refused: Option<Arc<Refused>>,
     /// The five-byte prefix of the current gRPC message. `seen` counts how many of its bytes have arrived.
     head: [u8; HEAD_BYTES],
@@ -75,8 +75,8 @@ impl<B> Bounded<B> {
 
     /// Processes the next bytes of the request body. An incomplete message prefix is buffered until it is complete.
     fn take(&mut self, data: &Bytes) -> Result<(), Status> {
-        // `passed` is the offset of the first byte that is not yet forwarded or discarded. `at` is the offset of the
-        // next byte to parse.
+        // Both variables are offsets into `data`. Bytes before `passed` have been forwarded or discarded. Bytes before
+        // `at` have been parsed.
         let (mut passed, mut at) = (0, 0);
         while at < data.len() {
             if self.left > 0 {
@@ -327,7 +327,8 @@ mod tests {
 
     #[test]
     fn a_session_fails_if_an_oversized_message_has_no_readable_ids() {
-        // Invalid inputs: a protobuf group, an eleven-byte varint, and an operation that is shorter than its fields.
+        // Three malformed protobuf messages: one has a group field, one has an eleven-byte varint, and one has a
+        // truncated operation.
         for start in [&[0x0b][..], &[0xff; 11], &[0x0a, 1, 0x12, 9]] {
             let message = [start, &[0; 200]].concat();
             let refused = Arc::new(Refused::default());

@@ -27,31 +27,32 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The only gRPC method whose stream survives an oversized message. Each operation in that message gets an error.
+/// The path of the gRPC session method. An oversized message on a session fails only the operations in that message. On
+/// other methods, the whole call fails.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A connection is closed if the HTTP/2 preface has not arrived within this time.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client connection may stay open before its first call. Some clients connect early, and their libraries
-/// reconnect after a graceful close.
+/// The time that a client has to make its first call on a new connection. The node then closes the connection
+/// gracefully. Clients that connected early are unharmed, because their libraries reconnect.
 const CLIENT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a peer connection may stay open before its first call. Nodes connect only when they have a call to make.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for the rest of a client's partly received message. Peers have none: their messages may be larger and
-/// their links slow.
+/// The time that a client has to finish a partly sent message. Other nodes have no such limit, because they may send
+/// larger messages over slow links.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// The most calls on one connection that the client may cancel before the node has accepted them. Beyond that, the
-/// HTTP/2 library closes the connection with all its sessions.
+/// Limits the calls that a client has cancelled while they were still queued on one connection. Above this limit, the
+/// HTTP/2 library closes the connection, which ends all its sessions.
 ///
-/// The limit is high because, after a pause, the node receives all calls that timed out meanwhile at once. A limit is
-/// still needed, because the node holds the headers of each call until it accepts the call.
+/// The limit is high because a node that was paused receives many timed-out calls at once. A limit is still needed,
+/// because each queued call keeps its headers in memory.
 const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
-/// The HTTP/2 library closes a connection after answering this many frames with a stream reset. Correct clients cause
-/// resets too. When the node rejects a large message early, up to 64 frames of that message are still in flight
-/// ([`STREAM_WINDOW_BYTES`]).
+/// The HTTP/2 library closes a connection after sending this many stream resets. The limit is high because well-behaved
+/// clients cause resets too. For example, a rejected large message may still have 64 frames in flight
+/// ([`STREAM_WINDOW_BYTES`]). Each of those frames can cause a reset.
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
@@ -61,9 +62,10 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The minimum time that an admin request may take, even if the configured limit on client deadlines is lower.
+/// The lower bound of the timeout for admin requests. It applies even if clients are limited to shorter deadlines.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
-/// A call's timeout exceeds the longest client deadline by this much, to allow for slow uploads and for the response.
+/// The server's timeout for a call is the longest allowed client deadline plus this margin. The margin covers slow
+/// uploads and sending the response.
 const CALL_GRACE: Duration = Duration::from_secs(5);
 /// The allowance for the encoding of one batch item, beyond its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 64;
@@ -121,7 +123,8 @@ pub async fn serve_routes(
 /// How long a port waits for a connected client or peer.
 #[derive(Clone, Copy)]
 struct Timeouts {
-    /// The timeout for the first call. Without it, idle connections could use up the connection limit.
+    /// The time that a new connection has to make its first call. This limit keeps idle connections from filling all
+    /// connection slots.
     call: Duration,
     /// The timeout for the rest of a partly received message. `None` means no limit.
     message: Option<Duration>,
@@ -193,7 +196,8 @@ impl Server {
                 let left = tokio::time::timeout(net::STOP_GRACE, &mut connection).await;
                 match left {
                     Ok(ended) => ended,
-                    // A call arrived just before the idle connection began to close, so finish serving that call.
+                    // The connection was being closed as idle, but a call arrived just in time. Keep serving the
+                    // connection.
                     Err(_) if served_connection.is_used() => connection.await,
                     // The client ignored the graceful shutdown.
                     Err(_) => return,
@@ -278,8 +282,8 @@ impl ServedConnection {
 
     /// Whether this connection has had an accepted call, or has a call that is waiting for its response.
     fn is_used(self: &Arc<Self>) -> bool {
-        // The connection's task and the connection's service hold one `Arc` reference each. Any further reference
-        // belongs to a call that is waiting for its response.
+        // Use the `Arc` reference count to detect calls in progress. An idle connection has two references: its task
+        // and its service. Each call in progress adds another.
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
     }
 
@@ -330,7 +334,8 @@ fn refused_undecoded(response: &Response<Body>) -> bool {
     matches!(code_of(response), Some(Code::Internal | Code::OutOfRange | Code::Unimplemented))
 }
 
-/// Whether the call was for a service of this port, and was not rejected as unauthenticated.
+/// Whether the response shows that the server accepted the call. Unauthenticated calls and calls to unknown methods are
+/// not accepted.
 fn is_accepted(response: &Response<Body>) -> bool {
     let turned_away = matches!(code_of(response), Some(Code::Unauthenticated | Code::Unimplemented));
     response.status() == StatusCode::OK && !turned_away
@@ -362,8 +367,8 @@ mod tests {
     use tokio::time::timeout;
     use tonic::service::interceptor::InterceptedService;
 
-    /// Serves one connection, whose client makes one call if `calls` is set. Returns when the node has closed the
-    /// connection.
+    /// Connects a test client, and serves it until the node closes the connection. The client makes one call if `calls`
+    /// is true.
     async fn serve_one(routes: Routes, calls: bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

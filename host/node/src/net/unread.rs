@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// One connection may use at most the response memory divided by this number, so that a slow reader can't starve other
+/// Limits one connection to `1 / PARTS` of the memory for unread responses, so that a slow client can't starve other
 /// clients.
 const PARTS: usize = 4;
 /// The memory that a scan or watch reserves before it knows the size of its next page of results. It equals the default
@@ -26,8 +26,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// The memory pool that a response is charged to until the client has read the response. A handler selects the pool by
-/// adding a `Pool` to the HTTP response's extensions.
+/// Selects the memory pool that accounts for a response until the client has read it. A handler stores its choice in
+/// the HTTP response's extensions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Pool {
     #[default]
@@ -102,7 +102,8 @@ impl Unread {
         }
     }
 
-    /// Reserves memory to prefetch a page of results, if the memory pool for streams stays at most half full.
+    /// Reserves memory to prefetch a page of scan or watch results. Returns `None` if the reservation would fill more
+    /// than half of the memory pool.
     pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Reservation> {
         self.try_reserve(self.budget.bytes_max / 2)
     }
@@ -121,7 +122,8 @@ impl Unread {
         Unwritten { unread: Arc::clone(self), number }
     }
 
-    /// Completes when the connection must be closed, because it has stalled and holds memory that other clients need.
+    /// Waits until this connection has stalled while holding memory that other clients need. The caller must then close
+    /// the connection.
     pub(crate) async fn stalled(&self) {
         let oldest = || self.unwritten().first_key_value().map(|(_, since)| *since);
         let is_needed = |pool| matches!(self.used(pool), (1.., all) if all > self.budget.bytes_max / 2);
@@ -191,7 +193,8 @@ impl Reservation {
         let (who, held, limit) = if all > pool_max {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
-            // The per-connection memory limit applies only if the client has earlier responses that it has not read.
+            // This connection is over its memory limit. A single large response is exempt, so this client also has
+            // earlier unread responses.
             ("this client has", own, part)
         } else {
             return Ok(());

@@ -37,7 +37,7 @@ tokio::task_local! {
 pub struct Parent(Arc<SpanContext>);
 
 impl Parent {
-    /// Parses a `traceparent` header. `None` if it is malformed, or its trace is not sampled.
+    /// Parses a W3C `traceparent` header. Returns `None` if the header is malformed or lacks the "sampled" flag.
     #[must_use]
     pub fn parse(traceparent: &str) -> Option<Self> {
         Self::with_state(traceparent, "")

@@ -13,15 +13,16 @@ const MIB: u64 = 1 << 20;
 
 /// The memory that an idle node needs for its code, threads and digests.
 const BASE_BYTES: u64 = 96 * MIB;
-/// Without a memory limit, the metadata cache gets the host's RAM divided by this number, but at least
-/// [`META_CACHE_BYTES_MIN`].
+/// Sizes the metadata cache on a node without a memory limit. The cache gets the host's RAM divided by this number, and
+/// at least [`META_CACHE_BYTES_MIN`].
 const META_CACHE_DIVISOR: u64 = 16;
 const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
-/// Without a memory limit: the buffer sizes for incoming requests, and for outgoing messages to one peer.
+/// The buffer sizes on a node without a memory limit. The first is for all incoming requests, and the second for one
+/// peer's outgoing messages.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
-/// If the node has no memory limit, the buffer for incoming requests holds at least this many batch requests of the
-/// maximum size.
+/// The number of maximum-size batch requests that must fit into the buffer for incoming requests. This minimum applies
+/// only to nodes without a memory limit.
 const INTAKE_BATCHES: usize = 4;
 
 /// The memory that each component of a node may use, in bytes.
@@ -33,7 +34,8 @@ pub struct Budget {
     pub engine: u64,
     /// The memory for the cache of record metadata.
     pub meta_cache: u64,
-    /// The memory for partly received requests. Unread responses and unread stream results each get the same amount.
+    /// The size of each of three separate buffers: partly received requests, unread responses, and unread scan and
+    /// watch results.
     pub intake: usize,
     /// The memory for outgoing messages that are queued for one peer.
     pub outbox: usize,
@@ -55,11 +57,14 @@ impl Budget {
         }
     }
 
-    /// Fits this budget into `limit`, for a node with `engines` storage engines. Only the metadata cache can grow.
+    /// Fits this memory budget into `limit`, for a node with `engines` storage engines. Every share stays equal or
+    /// shrinks, except that the metadata cache may grow.
     ///
-    /// Of the memory beyond an idle node's needs, the engines get at most two fifths, and each large queue a sixteenth.
-    /// The queues are seldom full together, so the metadata cache gets all that the engines leave, and shrinks under
-    /// pressure.
+    /// The memory that an idle node needs is set aside first. The engines get at most two fifths of the rest, and each
+    /// large queue at most a sixteenth.
+    ///
+    /// The metadata cache gets all memory that the engines leave, because the queues are seldom all full. The cache
+    /// shrinks when memory runs short.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);
@@ -84,10 +89,10 @@ impl Budget {
         }
     }
 
-    /// The size that the metadata cache may have now, given its current size and the resident size of the process.
+    /// Returns the current size limit of the metadata cache, which depends on the process's resident memory.
     ///
-    /// The process aims at three quarters of its limit. The rest is for bursts, and for memory that the allocator has
-    /// not returned yet.
+    /// The goal is to keep the process at three quarters of its memory limit. The last quarter absorbs bursts, and
+    /// freed memory that the allocator still holds.
     #[must_use]
     pub fn meta_cache_now(&self, cache_bytes: u64, resident_bytes: u64) -> u64 {
         let available = |limit: u64| (cache_bytes + limit / 4 * 3).saturating_sub(resident_bytes);

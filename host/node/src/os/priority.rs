@@ -3,7 +3,8 @@
 use std::panic::resume_unwind;
 use std::thread;
 
-/// The nice increment of background threads. With a higher one, moves and compactions would starve on a busy machine.
+/// The `nice` increment that lowers the priority of background threads. A larger increment would starve partition moves
+/// and compactions on a busy machine.
 #[cfg(target_os = "linux")]
 const NICE: i32 = 5;
 

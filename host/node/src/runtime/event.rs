@@ -16,7 +16,8 @@ pub enum Event {
     Link { peer: NodeId, up: bool },
     /// A peer opened its stream to this node.
     Arrived { peer: NodeId },
-    /// Disk jobs have completed. A disk thread reports them in groups, so that the event loop wakes up less often.
+    /// The results of completed disk jobs. A disk thread sends several results together, so that the event loop wakes
+    /// up less often.
     Done(Vec<Done>),
     /// The store has failed permanently, or a disk thread has panicked. The node must stop.
     StoreBroken(String),

@@ -100,7 +100,8 @@ pub struct EventLoopParts {
 /// A client request that the node's state machine has not answered yet.
 struct PendingRequest {
     waiter: Waiter,
-    /// The kind of the operation, for metrics. `None` for a watch's long poll, which metrics do not count.
+    /// The operation kind under which metrics count this request. `None` for a watch's long poll, because metrics
+    /// ignore long polls.
     kind: Option<OperationKind>,
     since: Instant,
 }
@@ -118,8 +119,8 @@ struct EventLoop {
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// The peers whose ring differs from this node's ring in the same epoch. Each peer maps to the epoch for which the
-    /// mismatch was last logged.
+    /// The peers that disagree with this node about the ring of an epoch. The value is the last epoch for which this
+    /// node logged the disagreement.
     forked: BTreeMap<NodeId, Epoch>,
     /// The node's statistics at the last metrics update. The next update adds the difference to the counters.
     last_stats: Stats,
@@ -251,8 +252,9 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. Replies with the anti-entropy statistics from just before the
-    /// start. Only the count of requested partition comparisons (`demanded`) is taken after the start.
+    /// Starts anti-entropy on an operator's request, and replies with the baseline statistics for tracking progress.
+    /// The field `demanded` already includes the partition comparisons of this request. All other fields predate the
+    /// request.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -262,8 +264,9 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. Replies with the scrub statistics from just before the start. Only the
-    /// count of partitions requested for checking (`demanded`) is taken after the start.
+    /// Starts a scrub on an operator's request, and replies with the baseline statistics for tracking progress. The
+    /// field `demanded` already includes the partitions that this request will check. All other fields predate the
+    /// request.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -310,8 +313,8 @@ impl EventLoop {
                 }
             }
             Effect::Disk(job) => self.cache_hits.extend(self.parts.disk.submit(job)),
-            // Drop this proposal for the epoch log if an earlier proposal is still queued. The state machine repeats a
-            // dropped proposal later.
+            // If the queue to the epoch log is full, drop the proposal. The node's state machine will make the proposal
+            // again later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),
             Effect::Reply { ticket, reply } => self.reply(ticket, reply),
         }
@@ -359,8 +362,8 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // A fenced node exits here only if it is still a member. If the node was removed from the cluster, the epoch
-        // log stops the node and reports the exact reason.
+        // Exit if this node is fenced but still a member. A removed node is stopped by the epoch log instead, which
+        // reports the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }

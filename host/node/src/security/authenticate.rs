@@ -39,7 +39,8 @@ impl Caller {
             Some(Some(Authorization::Bearer(token))) => {
                 connection.security.signer.verify(&state, token).ok_or(Denial::Token)
             }
-            // Ignore passwords on public routes. Such routes reject no request, so wrong guesses would not be audited.
+            // Ignore passwords on public routes. These routes accept every request, so an attacker could guess
+            // passwords there without being audited.
             Some(Some(Authorization::Basic { .. })) if rule == Rule::Public => Err(Denial::Missing),
             Some(Some(Authorization::Basic { user, password })) => {
                 Box::pin(caller.by_password(&state, user, &password)).await
@@ -62,7 +63,8 @@ impl Caller {
     }
 
     async fn by_password(&mut self, state: &State, user: String, password: &str) -> Result<Proof, Denial> {
-        // Skip password hashing if the cluster has no users. A proxy may forward its own `Authorization` header.
+        // If the cluster has no users, reject the password without the cost of hashing. The `Authorization` header may
+        // just come from a proxy.
         if state.access.users.is_empty() {
             return Err(Denial::Password);
         }

@@ -18,7 +18,7 @@ use mks_logic::cluster::access::{Credential, ROOT};
 /// How long a login token is valid.
 pub const LOGIN_MS: u64 = 3_600_000;
 
-/// A verified credential. It may be revoked or expired: that is checked for each operation.
+/// A credential that is known to be authentic. Revocation and expiry are checked separately, for each operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     pub user: String,
@@ -130,8 +130,8 @@ impl Signer {
         let given = Hash::from_slice(&URL_SAFE_NO_PAD.decode(given).ok()?).ok()?;
         let (rest, expires_ms) = claims.rsplit_once('.')?;
         let (user, version) = rest.rsplit_once('.')?;
-        // The command-line tool signs tokens for the user `root` with only the cluster key, and without the cluster id.
-        // So verify these tokens with cluster id 0.
+        // Verify tokens of the user `root` with cluster id 0. The command-line tool signs these tokens itself, using
+        // only the cluster key.
         let (cluster, credential) = match user {
             ROOT => (0, Credential::Root),
             _ => (cluster, Credential::Login { user: user.to_owned(), version: version.parse().ok()? }),

@@ -11,16 +11,16 @@ use mks_logic::cluster::State;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The client that made a call. This value lives until the call, including any response stream, has ended.
+/// The identity of the client that made a call. It is kept until the call and its response stream have ended.
 #[derive(Debug)]
 pub struct Caller {
     pub(super) connection: Arc<Connection>,
     pub(super) method: &'static Method,
     pub(super) proof: Result<Proof, Denial>,
-    /// The existing user for whom the caller sent a password. The audit log names this user even if the password was
-    /// wrong.
+    /// The user name sent with a password, if that user exists. The audit log records this name even if the password
+    /// was wrong.
     pub(super) claimed: Option<String>,
-    /// Whether a rate limit applied to the user when this caller's latest request was checked.
+    /// Whether the user is subject to rate limits. The flag is updated each time a request is checked.
     pub(super) is_limited: AtomicBool,
     /// Descriptions of the cluster changes that the caller has proposed, for the audit log.
     pub(super) proposed: Mutex<Vec<String>>,

@@ -22,7 +22,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an open connection checks whether its certificate is revoked. Each request checks that too.
 const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 
-/// The clients and nodes that recently connected without TLS. Each `Arc` counts one address's open connections.
+/// The clients and nodes that recently connected without TLS. The reference count of each `Arc` tracks the open
+/// connections from that address.
 pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.

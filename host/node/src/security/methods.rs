@@ -51,8 +51,8 @@ const fn change(path: &'static str, rule: Rule) -> Method {
     Method { path, rule, changes: true }
 }
 
-/// Defines an HTTP route with the same access rule as the equivalent gRPC methods. The build fails if those methods
-/// have different rules.
+/// Defines an HTTP route that inherits its access rule from the equivalent gRPC methods, `grpc_paths`. The build fails
+/// if those methods have different rules.
 const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
     let Method { rule, changes, .. } = *grpc_method(grpc_paths[0]);
     let mut index = 1;

@@ -1,7 +1,9 @@
 //! Authentication and authorization of clients and nodes. docs/design/security.md explains the design.
 //!
-//! A request passes three stages. Its [`Connection`] may have TLS and a certificate. Its [`Caller`] has a verified
-//! credential and a [`Method`]. A [`Permit`] has the caller's rights in the latest state, for one operation.
+//! A request is checked in three stages:
+//! - The [`Connection`] records whether the client uses TLS and has a certificate.
+//! - The [`Caller`] records the verified credential and the called [`Method`].
+//! - The [`Permit`] holds the caller's current rights, for one operation.
 
 mod methods;
 pub mod settings;
@@ -49,7 +51,7 @@ pub struct Security {
     node: NodeId,
     settings: Settings,
     signer: Signer,
-    /// The cluster state directly from the epoch log, because the event loop's copy can be older.
+    /// The latest cluster state. It comes directly from the epoch log, because the event loop's copy can lag behind.
     states: OnceLock<watch::Receiver<Arc<State>>>,
     tls: ArcSwapOption<NodeTls>,
     blocked: ArcSwap<Blocked>,

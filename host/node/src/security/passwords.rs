@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
 const CHARACTERS_MIN: usize = 8;
 const BYTES_MAX: usize = 1_024;
 const HASHING_MAX: usize = 2;
-/// The most logins that may wait for hashing. All workers of a large deployment may log in at once, and those that
-/// share a password need only one hash.
+/// The limit on logins that wait for password hashing. The limit is high because many clients may log in at once.
+/// Logins with the same password need only one hash computation.
 const WAITING_MAX: usize = 4_096;
 /// After this number of wrong guesses, an address gets one attempt per second for that user. No account is ever locked.
 const FAILURES_FREE: u32 = 10;
@@ -41,7 +41,7 @@ pub(super) struct Passwords {
     failures: Mutex<Recent<Guesser, u32>>,
     /// The cache of correct passwords. Each key is a digest of the stored hash and the password.
     remembered: Mutex<Recent<[u8; 32], ()>>,
-    /// The cache of wrong passwords. Repeating a wrong password does not count as a new guess.
+    /// Recently tried wrong passwords. The throttle counts a repeated wrong password as only one guess.
     wrong: Mutex<Recent<(Guesser, [u8; 32]), ()>>,
     digest_key: [u8; 32],
 }
@@ -77,7 +77,8 @@ impl Passwords {
             return Ok(());
         }
         let permit = self.acquire_permit().await?;
-        // While this attempt waited, concurrent attempts may have cached the result or triggered the throttle.
+        // Check the password cache and the throttle again. Other logins may have changed both while this login waited
+        // for its turn.
         if is_remembered()? {
             return Ok(());
         }
@@ -119,7 +120,8 @@ impl Passwords {
     }
 }
 
-/// Whether `key` is in a password cache. A hit refreshes the entry, so an active client never waits for a hash again.
+/// Whether a password cache contains `key`. A hit renews the entry, so the password of an active client is not hashed
+/// again.
 fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
     let mut passwords = lock(passwords);
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));

@@ -36,11 +36,11 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// The access control mode for this call. It is the cluster's mode, unless this node's settings or the called
-    /// method force the mode `On`.
+    /// The access control mode for this call, normally the cluster's mode. This node's settings or the called method
+    /// can override it with `On` (rights are enforced).
     mode: Mode,
-    /// Whether the user rights in the cluster state can be trusted. A joining node replays old cluster states, which
-    /// may predate all users. So the node trusts only states in which it has already joined.
+    /// Whether the cluster state is recent enough to decide the caller's rights. A joining node replays old states from
+    /// before any user existed. So only states from after this node's join are trusted.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -124,8 +124,8 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// The user name to record as the author of a cluster change. The unauthenticated name that the client sent
-    /// (`unproven`) is used only while access control is off.
+    /// Returns the user name to record as the author of a cluster change. `unproven` is a name that the client merely
+    /// claims. That name is used only while access control is off.
     pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
         if self.enforces() {
             self.enter()?;

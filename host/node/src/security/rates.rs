@@ -25,8 +25,8 @@ pub(super) struct Exceeded {
     pub(super) wait: Duration,
 }
 
-/// The operations and bytes that a user has taken from the rate limiter's token buckets, minus the amount refilled
-/// since.
+/// A user's current consumption of the rate limits, in operations and bytes. Both amounts fall over time as the token
+/// buckets refill.
 #[derive(Debug)]
 struct Spent {
     operations: f64,

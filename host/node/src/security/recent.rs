@@ -43,8 +43,8 @@ impl<K: Ord, V: Default> Recent<K, V> {
 }
 
 impl<V> Used<V> {
-    /// Whether the entry was last used within `span_ms` of `now_ms`, in either direction, since the clock can be set
-    /// back.
+    /// Whether the entry's last use is less than `span_ms` away from `now_ms`. The last use may appear to be in the
+    /// future, because the clock can be set back.
     pub(super) const fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
         now_ms.abs_diff(self.last_ms) < span_ms
     }

@@ -44,8 +44,8 @@ impl Security {
         warnings
     }
 
-    /// The security warnings whose text does not change over time. Only these warnings are logged, because a changed
-    /// text would be logged again as a new warning.
+    /// Returns the security warnings that are suitable for logging, because their text is constant. A warning with
+    /// changing text would be logged again after every change.
     pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
         let mut warnings =
             Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));

@@ -28,7 +28,8 @@ pub(crate) const fn setting_of(port: Port) -> &'static str {
 }
 
 impl Settings {
-    /// A human-readable list of the ports that other machines can reach without TLS, by the names of their settings.
+    /// Lists the ports that other machines can reach without TLS. The list is human-readable, and names the setting of
+    /// each port.
     pub(crate) fn plain_ports(&self) -> Option<String> {
         let plain = self.exposed.iter().copied().filter(|port| !self.tls.is_required(*port));
         Some(plain.map(setting_of).collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
@@ -83,8 +84,8 @@ pub struct Policy {
     /// How to treat ports that other machines can reach without TLS or a credential. If unset, the node warns. `true`
     /// allows such access. `false` requires TLS and a credential from every other machine.
     pub insecure: Option<bool>,
-    /// Whether a new cluster enforces access control from its start. If set, this node serves only `root` until the
-    /// node has received the cluster's users.
+    /// Whether a new cluster enforces access control from the start. If true, this node serves only the user `root`
+    /// until it has received the list of users.
     pub users: bool,
     /// A file of users, token ids and key ids that this node rejects, regardless of the epoch log.
     pub blocked_file: Option<PathBuf>,
@@ -94,7 +95,8 @@ pub struct Policy {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Audit {
-    /// A path, `stdout` or `off`. Unset: `audit.jsonl` in the data directory, once the cluster has users.
+    /// Where the audit log is written: a file path, `stdout` or `off`. By default, it goes to `audit.jsonl` in the data
+    /// directory once the cluster has users.
     pub to: Option<String>,
     /// Keyspaces whose reads and writes are logged: names, or prefixes followed by `*`.
     pub data: Vec<String>,

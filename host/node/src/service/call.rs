@@ -68,8 +68,8 @@ pub struct Call {
 pub struct RepairCall {
     /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the anti-entropy statistics when the repair starts. The field `demanded` of the statistics counts the
-    /// pending partition comparisons.
+    /// Receives the anti-entropy statistics when the repair starts. They include the number of pending partition
+    /// comparisons (`demanded`).
     pub started: oneshot::Sender<SyncStats>,
 }
 
@@ -78,8 +78,8 @@ pub struct RepairCall {
 pub struct ScrubCall {
     /// `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the scrub statistics when the scrub starts. The field `demanded` of the statistics counts the
-    /// partitions to check.
+    /// Receives the scrub statistics when the scrub starts. They include the number of partitions to check
+    /// (`demanded`).
     pub started: oneshot::Sender<ScrubStats>,
 }
 

@@ -94,7 +94,8 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Returns the signer that turns the causal contexts in the reply to `request` into tokens.
+    /// Returns the token signer for the reply to `request`. The signer encodes the reply's causal contexts as tokens
+    /// for the client.
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
         TokenSigner::of(&self.tokens, &self.state.load(), request)

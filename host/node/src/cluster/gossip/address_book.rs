@@ -121,7 +121,7 @@ mod tests {
         timeout(TIMEOUT, moved).await.expect("the new address replaces the old one");
 
         book.retain(|node| node != NodeId(2));
-        // The address book ignores DNS results that were queued before their lookup task was aborted.
+        // A DNS result for the removed member may still be queued. The address book must ignore that result.
         while timeout(Duration::from_millis(50), book.update()).await.is_ok() {}
         assert_eq!(book.get(NodeId(2)), None);
     }

@@ -24,7 +24,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The size limit of an encrypted datagram. It fits into one Ethernet frame, with a margin for tunnel headers.
 pub const ENCRYPTED_BYTES_MAX: usize = 1_400;
 
-/// A datagram counts as a replay if its sequence number is at least this far below its sender's highest number.
+/// The size of the replay window. A datagram is rejected if it is this many sequence numbers or more behind the
+/// sender's newest datagram.
 pub const REPLAY_WINDOW: u64 = 1_024;
 
 /// The most senders whose sequence numbers are tracked to detect replays. Only authenticated senders are tracked.
@@ -56,11 +57,13 @@ pub enum DropReason {
     Version,
     /// The header names another cluster.
     OtherCluster,
-    /// The header names this node as the sender: another node uses this node's id, or the datagram was reflected.
+    /// The datagram claims to come from this node. Either another node uses the same id, or this node's own datagram
+    /// was sent back.
     OwnId,
     /// The sender has no incarnation number, because the cluster has not admitted it yet.
     NoIncarnation,
-    /// The datagram is from before the sender's last restart, or from a second process with the same incarnation.
+    /// The datagram is not from the sender's current process. It predates a restart, or a second process uses the same
+    /// incarnation number.
     Stale,
     /// The sequence number was already accepted, or is older than the replay window.
     Replayed,
@@ -296,9 +299,11 @@ impl ReplayWindow {
         Self { incarnation: claim.incarnation, nonce_prefix: claim.nonce_prefix, highest: 0, accepted }
     }
 
-    /// Rejects stale and replayed datagrams. The epoch log grants each incarnation number to exactly one process. So a
-    /// datagram with a lower incarnation comes from a process that has ended. A datagram with the current incarnation
-    /// but another nonce prefix comes from a process that the cluster never admitted.
+    /// Rejects stale and replayed datagrams.
+    ///
+    /// The epoch log grants each incarnation number to exactly one process. A lower number therefore identifies a
+    /// process that has ended. The current number with a different nonce prefix identifies a process that the cluster
+    /// never admitted.
     fn check(&self, claim: &Claim) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
@@ -465,8 +470,8 @@ mod tests {
             }
         }
         assert!(datagrams.iter().all(|datagram| decrypt(&mut decryptor, datagram) == Err(DropReason::Replayed)));
-        // A datagram is rejected if its sequence number is a full replay window below the highest accepted number. The
-        // datagram with the next higher number is accepted.
+        // Test the edge of the replay window: a datagram just outside is rejected, and a datagram just inside is
+        // accepted.
         let late: Vec<_> = (0..window + 1).map(|_| encrypt(&encryptor, 5, b"late")).collect();
         assert!(decrypt(&mut decryptor, &late[window]).is_ok());
         assert_eq!(decrypt(&mut decryptor, &late[0]), Err(DropReason::Replayed));

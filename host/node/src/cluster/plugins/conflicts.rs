@@ -1,7 +1,8 @@
 //! Samples the latest write conflicts of each keyspace, for the dashboard.
 //!
-//! Conflicts are reported only for keyspaces with a shadow, which is a second resolver on trial. So to take a sample, a
-//! keyspace's resolver acts as its own shadow for one commit or read. Between samples, conflicts have no extra cost.
+//! Sampling reuses shadow mode, which reports conflicts in order to test a second resolver (the shadow). To take a
+//! sample, the active resolver is listed as the shadow for one commit or read. Between samples, conflicts have no extra
+//! cost.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -36,9 +37,10 @@ impl Conflicts {
         all
     }
 
-    /// Turns on conflict reporting for each keyspace that is due for a conflict sample. Only keyspaces with a shadow (a
-    /// resolver on trial) report conflicts. A keyspace without a shadow therefore gets its active resolver as the
-    /// shadow.
+    /// Turns on conflict reporting for each keyspace that is due for a conflict sample.
+    ///
+    /// A keyspace reports conflicts only while it has a resolver on trial. If a keyspace has none, its active resolver
+    /// is listed as being on trial.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,
@@ -53,7 +55,8 @@ impl Conflicts {
         }
     }
 
-    /// Keeps the last conflict of a commit or read as a sample, if its keyspace is due for one.
+    /// Saves the last conflict of a commit or read for the dashboard. Does nothing if the keyspace was sampled
+    /// recently.
     pub(super) fn record(&self, trial: &Trial) {
         let (mut all, now) = (self.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {

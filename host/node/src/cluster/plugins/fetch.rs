@@ -181,8 +181,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_download_starts_over_after_a_hash_mismatch() {
-        // The second member resumes where the first one failed, and corrupts the download. The third member starts
-        // over.
+        // The first member fails midway through the download. The second member sends the rest, but corrupted. The
+        // download then restarts from the third member.
         assert_eq!(fetch_from(&Members::default(), &["breaks", "lies", "honest"]).await.as_deref(), Ok(WHOLE));
     }
 }

@@ -48,8 +48,8 @@ pub async fn reconcile_plugins(
     let mut states = log.watch();
     let now = Instant::now();
     let mut reconciler = Reconciler {
-        // Count the plugins loaded at startup as known. Reconciliation then deletes them if the epoch log no longer
-        // lists them.
+        // Track the plugins that were loaded at startup too, so that they are deleted once the epoch log stops listing
+        // them.
         known: plugins.loaded(),
         plugins,
         me,
@@ -191,8 +191,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. Unlike an upload,
-    /// it needs no convergence check, because it was tested with the build that ships it.
+    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. The convergence
+    /// check is skipped, because built-in plugins are tested as part of their release.
     async fn load_built_in(
         &self,
         hash: ResolverHash,
@@ -230,8 +230,7 @@ impl Reconciler {
         self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
     }
 
-    /// Proposes to quarantine a plugin. If `may_end` is true and this is the plugin's first quarantine, the quarantine
-    /// is temporary.
+    /// Proposes a plugin's quarantine to the epoch log. A plugin's first quarantine is temporary if `may_end` is true.
     async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
         let (node, reason) = (self.me, sanitize(reason));

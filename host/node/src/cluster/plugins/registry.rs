@@ -19,10 +19,11 @@ const CASES_AT_UPLOAD: u32 = 1_000;
 const CASES_AT_FETCH: u32 = 200;
 /// The time limit for testing an uploaded plugin, as a client is waiting. A slow plugin gets fewer test cases.
 const CHECK_TIME: Duration = Duration::from_secs(15);
-/// The convergence check of a plugin runs this many random test cases on one set of plugin instances.
+/// A plugin's convergence check runs its random test cases in batches of this size. The cases of a batch share their
+/// plugin instances.
 const CASES_AT_ONCE: u32 = 10;
-/// The most concurrent plugin uploads on one node. Each upload holds a whole plugin in memory, and a failed upload
-/// could delete the file of a concurrent upload of the same plugin.
+/// The limit on concurrent plugin uploads to one node. Each upload holds a whole plugin in memory. Also, two uploads of
+/// one plugin share a file, which a failing upload could delete.
 const UPLOADS_MAX: usize = 1;
 
 /// Why a plugin was rejected. Nothing of the plugin is kept.
@@ -102,8 +103,10 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Maps each built-in plugin that is in use to one keyspace that uses the plugin. A built-in plugin comes from the
-/// binary of the node that configured the keyspace. Another build may have a different plugin of the same name.
+/// Returns the hashes of the built-in plugins in use, each with one keyspace that uses the plugin.
+///
+/// A keyspace uses the plugin from the binary of the node that configured the keyspace. This node's binary may contain
+/// a different plugin under the same name.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -277,8 +280,10 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Loads a built-in plugin from disk or from this binary. Returns false if neither has it. The plugin is also saved
-    /// to disk, because other members may request it, and this node's next binary may not contain it.
+    /// Loads a built-in plugin from disk or from this binary. Returns false if the plugin is in neither place.
+    ///
+    /// A plugin from the binary is also saved to disk, so that other members can download the plugin. The saved copy
+    /// also survives an upgrade of the binary.
     pub(super) fn load_built_in(&self, hash: ResolverHash, keyspace: &Keyspace) -> Result<bool, PluginError> {
         let _one_by_one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
         let kept = self.components.read(hash)?;
@@ -363,7 +368,7 @@ impl Plugins {
         taken.await.map_err(|_| PluginError::Panicked)?
     }
 
-    /// Evicts the compiled code that the check of a rejected upload left behind, unless this node uses that plugin.
+    /// Frees the compiled code of a rejected plugin upload. The code is kept if this node already has the same plugin.
     fn evict_rejected(&self, bytes: &[u8]) {
         let hash = hash_of(bytes);
         if !self.locals().contains_key(&hash) {
@@ -473,7 +478,8 @@ fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broke
     Ok(tried)
 }
 
-/// An accepted upload that the epoch log does not list yet. Dropping it without [`Self::keep`] deletes the plugin.
+/// An uploaded plugin that passed its checks, but is not in the epoch log yet. Dropping this guard deletes the plugin,
+/// unless [`Self::keep`] was called.
 #[expect(missing_debug_implementations, reason = "the sandbox has none")]
 pub struct Upload {
     plugins: Arc<Plugins>,

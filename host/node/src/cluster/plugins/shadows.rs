@@ -88,8 +88,10 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the candidate plugins (plugins on trial) to run for one commit or read. If a keyspace is due for a
-    /// conflict sample and has no candidate, its active resolver is listed as the candidate.
+    /// Returns the plugins on trial that must run for one commit or read.
+    ///
+    /// The result may also list a keyspace's active resolver. That entry makes the keyspace report a sample conflict
+    /// for the dashboard.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();

@@ -46,7 +46,7 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // The node is busy or can't run the plugin, so this failure does not show that the value is unreadable.
+                // Stop the check: the node is busy or can't run the plugin. The stored value itself may be fine.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

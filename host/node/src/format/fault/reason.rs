@@ -16,7 +16,7 @@ pub enum Retry {
     Elsewhere,
     /// A write may have happened. A retry with the same request id is applied only once.
     SameId,
-    /// The change may still take effect. The client should check whether it has before retrying.
+    /// The failed request may still take effect. The client should check the outcome before retrying.
     CheckFirst,
 }
 

@@ -56,7 +56,7 @@ label!(
         Timeout = "timeout",
         /// Too many replicas refused the request for a quorum to be possible.
         QuorumLost = "quorum_lost",
-        /// The cluster is still forming, no replica is reachable, or this node may not write yet.
+        /// The cluster is still forming, no replica is reachable, or this node is not yet allowed to write.
         Unavailable = "unavailable",
         /// A request with the same request id is still in progress.
         UnderWay = "under_way",

@@ -281,8 +281,8 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all registered metrics plus the extra `samples`. The source of these samples need not be registered, so
-    /// the registry does not keep that source alive.
+    /// Encodes all registered metrics plus the extra `samples`. A component can pass its samples here instead of
+    /// registering, which would keep the component alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");
@@ -337,7 +337,7 @@ fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge<u64, AtomicU6
     gauge
 }
 
-/// Registers a metric family, and returns one metric for each value in `all`, in that order.
+/// Registers a labelled metric with one series for each label value in `all`. Returns the series in the order of `all`.
 fn family<T: Copy, M, const N: usize>(
     registry: &mut Registry,
     name: &str,

@@ -47,8 +47,8 @@ impl Steps {
         Self { tracer, open: BTreeMap::new(), cause: None }
     }
 
-    /// Starts or ends a span for an input of the node's state machine, before the input is handled. `parent` is the
-    /// trace context that came with the input.
+    /// Traces an input of the node's state machine by starting or ending a span. Call this before the input is handled.
+    /// `parent` is the trace context that came with the input.
     pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
         self.cause = match input {
             Input::Client { ticket, .. } => {
@@ -77,8 +77,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A hedged read is triggered by a timer, and timers have no span. So take the parent span from another
-                // message of the same operation.
+                // A timer triggers a hedged read, so the read has no parent span of its own. Reuse the parent span of
+                // another message of the same operation.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));

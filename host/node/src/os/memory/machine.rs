@@ -11,7 +11,7 @@ pub const LIMIT_BYTES_MIN: u64 = 256 << 20;
 pub struct Machine {
     /// The machine's RAM. Zero if unknown.
     pub physical_bytes: u64,
-    /// The limit of the process's control group (cgroup), if it is lower than the machine's RAM.
+    /// The memory limit of the process's control group (cgroup). `None` unless that limit is below the machine's RAM.
     pub container_bytes: Option<u64>,
 }
 
@@ -24,8 +24,10 @@ impl Machine {
         Self { physical_bytes, container_bytes: limit.filter(|limit| *limit < physical_bytes) }
     }
 
-    /// The memory limit of a node whose `node.memory_bytes_max` is `setting`. By default, the node leaves a fifth of a
-    /// container's limit to the page cache, which counts against that limit too.
+    /// Returns the node's effective memory limit. `setting` is the configured `node.memory_bytes_max`.
+    ///
+    /// The default is four fifths of the container's limit. The last fifth is left for the page cache, which the
+    /// container's limit also covers.
     #[must_use]
     pub fn limit(self, setting: u64) -> Option<u64> {
         let limit = match (setting, self.container_bytes) {
@@ -43,7 +45,8 @@ fn physical_bytes() -> u64 {
     ask(libc::_SC_PHYS_PAGES).saturating_mul(ask(libc::_SC_PAGESIZE))
 }
 
-/// The lowest limit of the groups in `/proc/self/cgroup` and of their parents, for cgroup v2 and v1.
+/// Returns the lowest memory limit among this process's cgroups and their ancestors. Supports cgroup v1 and v2.
+/// `groups` is the content of `/proc/self/cgroup`.
 fn group_limit(root: &Path, groups: &str) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -73,7 +76,8 @@ mod tests {
         }
         assert_eq!(group_limit(root.path(), "0::/a/b\n"), Some(700));
         assert_eq!(group_limit(root.path(), "0::/\n"), None);
-        // A container sees its own cgroup as the root, but `/proc/self/cgroup` has the group's path on the host.
+        // In a container, `/proc/self/cgroup` may name a path that exists only on the host. The container's memory
+        // limit is then found at the cgroup root.
         assert_eq!(group_limit(root.path(), "3:cpu:/a\n2:memory:/docker/1f\n"), Some(500));
         assert!(Machine::detect().physical_bytes > 64 << 20);
     }

@@ -93,8 +93,8 @@ impl MetaCache for SharedMetaCache {
         self.shards.iter().for_each(|shard| lock(shard).table_for_update().clear());
     }
 
-    /// Caches the record's metadata after a miss, unless the writer thread changed the shard during the read. In that
-    /// case the record may be stale.
+    /// Returns a record's digest. On a cache miss, reads the record and caches its metadata. Caching is skipped if a
+    /// concurrent write changed the cache shard, because the record may then be stale.
     fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
         let key = Fingerprint::of(&self.secret, key);
         let changes = {

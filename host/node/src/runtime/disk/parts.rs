@@ -84,8 +84,8 @@ fn fatal_error(store: &dyn Store) -> Option<String> {
     }
 }
 
-/// Adds to a counter, and returns the total if it has reached the next power of two. This limits the logging of
-/// frequent events.
+/// Counts an event whose logging is rate-limited. Returns the new total only when the counter reaches or passes another
+/// power of two.
 pub(super) fn total_if_doubled(counter: &AtomicU64, more: u64) -> Option<u64> {
     let before = counter.fetch_add(more, Relaxed);
     let total = before + more;

@@ -1,8 +1,8 @@
 //! Fair scheduling of writes between keyspaces, so that a slow plugin can't monopolize the writer thread.
 //!
-//! One thread commits the writes of all keyspaces, and runs their plugins as it does so. Each keyspace with a slow
-//! plugin therefore has a queue, which is served in time slices. While other keyspaces are writing too, the keyspace
-//! pauses after each slice.
+//! One thread commits the writes of all keyspaces, and also runs their plugins. A keyspace with a slow plugin therefore
+//! gets its own write queue, which is served in time slices. That queue pauses after each slice if other keyspaces are
+//! writing too.
 
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{ResolverHash, Role};
@@ -17,12 +17,14 @@ const SLICE: Duration = Duration::from_millis(2);
 const SLICE_ALONE: Duration = Duration::from_millis(20);
 /// A keyspace's writes are paused after a commit in which its plugin ran for at least this long.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
-/// A slow keyspace's writes are paused for this multiple of the time that its plugin ran.
+/// After a slow plugin has run, the writes of its keyspace pause. The pause is the plugin's run time multiplied by this
+/// factor.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A keyspace counts as actively writing for this long after its last write.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
-/// The assumed plugin time per write before any measurement. It is so high that the first commit takes only one write.
+/// The initial estimate of a plugin's run time per write. The estimate is deliberately high, so that a keyspace's first
+/// commit contains only one write.
 const COST_INITIAL: Duration = SLICE_ALONE;
 /// An idle keyspace's write queue, and its estimate of plugin time per write, are removed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +52,8 @@ pub(super) struct WriteScheduler {
 }
 
 impl WriteScheduler {
-    /// Queues a write, or returns it if its keyspace needs no scheduling and it can be committed immediately.
+    /// Queues a write for fair scheduling. If the keyspace needs no scheduling, returns the write so that the caller
+    /// can commit it immediately.
     pub(super) fn submit(&mut self, now: Instant, arrival: u64, job: WriteJob) -> Option<WriteJob> {
         let keyspace = job.key.keyspace;
         if self.latest[0].is_some_and(|(latest, _)| latest != keyspace) {
@@ -108,8 +111,8 @@ impl WriteScheduler {
         self.queues.values().filter_map(|queue| queue.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
 
-    /// After a commit of `writes`, updates each keyspace's estimated plugin time per write, and pauses slow keyspaces.
-    /// `took` is the time that each plugin ran.
+    /// Updates the scheduler after a commit. Re-estimates each keyspace's plugin time per write, and pauses the slow
+    /// keyspaces. `took` holds each plugin's run time during the commit.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
         let mut per_plugin: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut per_keyspace: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();

@@ -25,7 +25,8 @@ const GROUP_JOBS_MAX: usize = 512;
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// After maintenance jobs have run for this long, the writer thread returns to the writes.
 const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
-/// While clients are writing, maintenance pauses for this multiple of the time that it just ran.
+/// Maintenance jobs pause after each run while clients are writing. The pause is the duration of the run multiplied by
+/// this factor.
 const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
@@ -86,8 +87,8 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
 /// Runs maintenance jobs in arrival order for one time slice. Hundreds of jobs may be queued, and writes must not wait
 /// for all of them. Returns false if the writer thread must stop.
 ///
-/// `oldest` is the arrival number of the oldest uncommitted write. Jobs that arrived after that write stay queued. A
-/// flush job therefore covers every write that arrived before the job.
+/// A job never overtakes an earlier write, so that a flush job covers all earlier writes. To enforce that order,
+/// `oldest` gives the queue position of the oldest uncommitted write.
 fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
     while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -104,7 +105,8 @@ fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, ol
 /// The size of the value that a job adds to a commit.
 fn value_bytes(job: &Job) -> usize {
     match job {
-        // Estimate a data type's (CRDT's) new value by the size of the versions that the coordinator has read.
+        // The size of a CRDT's new value is not known yet. Use the size of the versions that the coordinator read as an
+        // estimate.
         Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
@@ -112,8 +114,8 @@ fn value_bytes(job: &Job) -> usize {
     }
 }
 
-/// The size of the stored versions that a write must store again, or zero if the key is not in the metadata cache. With
-/// siblings or merged values, this size can far exceed the size of the new value.
+/// Estimates the bytes of existing data that a write must rewrite. Siblings or merged values can make this far more
+/// than the new value. Returns zero if the key is not in the metadata cache.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {

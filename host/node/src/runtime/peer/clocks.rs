@@ -1,11 +1,12 @@
-//! Encodes the sender's hybrid clock and wall clock in a frame, compatibly with releases that read only one clock.
+//! Encodes the sender's hybrid logical clock and wall clock in each frame to a peer. The encoding stays compatible with
+//! older releases, which read only one clock.
 
 use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// A frame's `clock` field carries the hybrid clock only while that clock is at most this far ahead of the wall clock.
-/// Older releases read the field as the wall clock. The value is half of the default limit on clock offsets.
+/// How far a frame's `clock` field may run ahead of the wall clock. The field normally carries the hybrid logical
+/// clock, but older releases read it as wall time. This bound is half of the default limit on clock offsets.
 const NEAR_MS: u64 = 250;
 
 /// Builds a frame with the sender's current clocks.

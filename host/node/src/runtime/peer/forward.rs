@@ -38,7 +38,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Put { key, value } => WireOperation::Put(ForwardedPut { key: wire_key(key), value: value.clone() }),
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
-        // A batch is never forwarded whole: its items are forwarded separately. So encode a batch as an empty request,
+        // This case should not occur, because the items of a batch are forwarded one by one. Return an empty request,
         // which the receiver rejects.
         Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
@@ -175,7 +175,7 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             more: polled.more,
             replayed_bytes: polled.replayed_bytes,
         }),
-        // Batches are split before they are forwarded, so a forwarded request never gets a batch reply.
+        // This case should not occur: batches are split before forwarding, so no forwarded request is a batch.
         Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
         Err(error) => WireReply::Error(ForwardedError { error: Some(wire_error(error)) }),
     };
@@ -229,8 +229,8 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // Older releases do not know the error "an earlier attempt may have written". So encode that error as a timeout
-        // with the flag `earlier`, which they can decode.
+        // The error `EarlierAttempt` means that an earlier attempt may have applied the write. Older releases can't
+        // decode that error, so send a timeout with the flag `earlier`.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })

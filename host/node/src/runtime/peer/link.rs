@@ -94,7 +94,8 @@ impl Link {
     pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
-            // An oversized message would break the peer stream for all other messages, again on every retry.
+            // Drop an oversized message. Sending it would break the stream that all messages to this peer share, and so
+            // would every retry.
             tracing::warn!(
                 address = self.address,
                 bytes,
@@ -169,7 +170,8 @@ async fn stay_connected(
                 return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
             }
         };
-        // A streaming request can't be repeated, so a small unary call first fetches the authentication challenge.
+        // Fetch the peer's authentication challenge with a small unary call. The streaming call can't do that, because
+        // it can't be retried after a challenge.
         let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
         match channel.call(status, |mut client, request| async move { client.control(request).await }).await {
             Ok(_) => {
@@ -198,8 +200,8 @@ async fn serve(
     load: &Arc<Load>,
 ) -> Result<(), tonic::Status> {
     let mut queue = Arc::clone(queue).lock_owned().await;
-    // Discard the messages that were queued for the previous connection. The node's state machine resends its
-    // outstanding requests once the peer is connected again.
+    // Discard the messages that were queued for the previous connection. After the reconnect, this node resends all
+    // requests that are still unanswered.
     while let Ok((message, _)) = queue.try_recv() {
         load.subtract(&message);
     }

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 /// The largest frame that a node accepts. A larger frame breaks the stream.
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
-/// The part of a peer frame that is reserved for everything except the values of the frame's last message. The reserve
-/// covers 1 MiB of values in earlier messages. It also covers the keys (two of 16 KiB per message), causal contexts and
-/// dots of 256 messages.
+/// The space that a frame to a peer needs in addition to the values of its last message. This space holds:
+/// - 1 MiB of values in the frame's earlier messages.
+/// - The keys, causal contexts and dots of 256 messages. A message can have two keys of 16 KiB.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 20;
 /// The most bytes of values in one message, chosen so that the largest frame stays within [`FRAME_BYTES_LIMIT`].
 const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_OVERHEAD_BYTES;

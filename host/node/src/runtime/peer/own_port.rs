@@ -8,8 +8,10 @@ use tokio::net::{TcpListener, TcpStream};
 
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Sends random bytes to `address`, and checks whether they arrive at `port`. Call this only before the port is served,
-/// because the check closes pending connections, and other nodes then have to reconnect.
+/// Checks whether `address` leads to the local listener `port`, by sending random bytes to the address.
+///
+/// Call this only before the server starts on that listener. The check closes pending connections, which forces other
+/// nodes to reconnect.
 pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
     matches!(tokio::time::timeout(WAIT, probe(port, address)).await, Ok(Ok(())))
 }

@@ -75,8 +75,8 @@ pub async fn serve(
         Ok(request)
     });
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
-    // Frames from peers have no memory budget: members are few and authenticated, and rejecting a frame would break the
-    // sender's stream.
+    // Do not limit the memory for frames from peers. Peers are few and authenticated, and rejecting a frame would break
+    // the sender's stream.
     let intake = BufferBudget::new(usize::MAX);
     serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
 }

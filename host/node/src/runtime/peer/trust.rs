@@ -18,14 +18,14 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 const FROM: &str = "mks-node";
-/// The header with the id of the node that a call is meant for. The address is not enough, because another node may
-/// have taken it over. The first release of mks neither sends nor checks this header.
+/// The header that names a call's intended receiver by node id. An address is not enough, because addresses can be
+/// reassigned to other nodes. The first release of mks neither sends nor checks this header.
 const TO: &str = "mks-to";
 /// The header in which nodes that run the first release of mks send a constant MAC. The MAC proves that the caller has
 /// the cluster key.
 const PROOF: &str = "mks-proof";
-/// The header for a connection's authentication challenge. The called node sends the challenge when it rejects a call.
-/// The caller repeats the challenge in later calls, and leaves the header empty until then.
+/// The header that carries a connection's authentication challenge. The caller leaves the header empty at first. The
+/// server rejects that call and returns a challenge. The caller then includes the challenge in later calls.
 const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
 
@@ -33,7 +33,7 @@ const RESPONSE: &str = "mks-response";
 #[derive(Clone, Debug)]
 pub struct Trust {
     me: NodeId,
-    /// The intended receiver of the signed calls. If set, every other node rejects the calls.
+    /// The node to which the signed calls are addressed. If this is set, only that node accepts the calls.
     pub(super) to: Option<NodeId>,
     keys: ClusterKeys,
     pub(super) security: Arc<Security>,

@@ -28,8 +28,8 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, PeerChannel>>,
-    /// The listener of this node's peer port, used to detect addresses that lead back to this node. The listener is
-    /// available only until the peer server starts.
+    /// This node's peer listener, used to detect addresses that lead back to this node. The weak reference expires when
+    /// the peer server starts.
     own_port: Weak<TcpListener>,
 }
 

@@ -1,4 +1,5 @@
-//! Rate limits and auditing for authorized data requests, and the repeated authorization of streams.
+//! Applies rate limits and auditing to authorized data requests. Also checks the rights of long-running scans and
+//! watches again as they proceed.
 
 use super::{Action, Permit};
 use crate::format::fault::{Fault, Reason};
@@ -19,7 +20,8 @@ use std::time::{Duration, Instant};
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 impl Permit<'_> {
-    /// Applies the user's rate limits to a checked operation, and audits it if its keyspace is in `audit.data`.
+    /// Applies the user's rate limits to an authorized operation. Also audits the operation if the setting `audit.data`
+    /// lists its keyspace.
     pub(crate) fn start(&self, operation: &Operation) -> Result<(), Fault> {
         let cost = || {
             let mut cost = Cost::default();
@@ -95,8 +97,8 @@ impl Caller {
         guarded.boxed()
     }
 
-    /// How long a stream must pause to obey the user's rate limit. `None` means that `items` may be sent now, and were
-    /// counted towards the limit.
+    /// Applies the user's rate limit to the next `items` of a scan or watch. Returns the time to wait if the limit is
+    /// exceeded. Otherwise counts the items as sent and returns `None`.
     fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
         let state = self.state();
         let permit = self.permit(&state);

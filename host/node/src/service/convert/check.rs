@@ -300,7 +300,8 @@ impl<'a> Checker<'a> {
         })
     }
 
-    /// Returns a write's time to live. An absolute expiry time is converted into the approximate time that remains.
+    /// Returns a write's time to live. If the client gave an absolute expiry time, returns the approximate time until
+    /// that expiry.
     fn ttl_ms(self, ttl_ms: Option<u64>, expires_ms: Option<u64>) -> Result<Option<u64>, Fault> {
         let Some(expires_ms) = expires_ms else { return Ok(ttl_ms) };
         if ttl_ms.is_some() {

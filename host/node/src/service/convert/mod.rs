@@ -131,7 +131,8 @@ fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> Writ
     WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
-/// Builds a get response from a key's versions. If the key has no version, the error holds the causal context token.
+/// Builds the response to a get from the key's versions. If the key is absent, returns the causal context token as the
+/// error.
 fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
     let mut versions = versions.into_iter().map(|version| Version {
         value: version.value.unwrap_or_default(),

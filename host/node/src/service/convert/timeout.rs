@@ -4,7 +4,7 @@ use crate::format::fault::{Fault, Reason};
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// One twentieth of the client's timeout is reserved for sending the response. This constant is the divisor.
+/// The client's timeout is divided by this number to get the time reserved for sending the response.
 const TRAVEL_SHARE: u32 = 20;
 
 /// The time that the node may spend on a call so that its response arrives before the client times out. `None` if the

@@ -18,7 +18,7 @@ const ENTRY: u8 = b'e';
 
 /// One AppendEntries message carries at most this many entries, so that it stays small.
 const ENTRIES_PER_READ_MAX: u64 = 64;
-/// No more entries are added to an AppendEntries message of this size. Receivers reject messages a few times larger.
+/// The size at which a Raft AppendEntries message is full. This size stays well below the receiver's message limit.
 const BYTES_PER_READ_MAX: usize = 1 << 20;
 
 /// Raft's log and vote in [`Table::Log`]. Cheap to clone; clones share the store.

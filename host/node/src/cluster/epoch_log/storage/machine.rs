@@ -102,7 +102,7 @@ impl Machine {
                 }
             });
         }
-        // Fsync changes of access control, so that a power cut can't bring back a revoked right.
+        // Use fsync if users or rights have changed, so that a power cut can't bring back a revoked right.
         let durability = if image.state.access.revision == revision { Durability::Os } else { Durability::Sync };
         self.put(image, None, durability)?;
         Ok(answers)

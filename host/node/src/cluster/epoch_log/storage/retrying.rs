@@ -62,8 +62,8 @@ impl Store for RetryingStore {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            // An engine reports its first failed write as `Io`, even if the disk is full. So one `Io` error is retried
-            // too.
+            // A storage engine reports its first failed write as `Io`, even if the cause is a full disk. So retry once
+            // after an `Io` error.
             let is_transient = matches!(error, StoreError::Full(_)) || (matches!(error, StoreError::Io(_)) && !failed);
             if !is_transient || !self.waits.load(Ordering::Acquire) {
                 return Err(error);

@@ -108,8 +108,8 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
     }
 }
 
-/// An anti-entropy digest covers records by age, which is a range of epochs. This table gives the wire code of each
-/// age. The codes must never change.
+/// The wire code of each record age. An age is the range of epochs that an anti-entropy digest covers. The codes must
+/// never change.
 const AGES: [(Age, u32); 4] = [(Age::Closed, 1), (Age::Previous, 2), (Age::Open, 3), (Age::Any, 4)];
 
 fn range_to_wire(range: Range) -> wire::SyncRange {
