@@ -86,9 +86,10 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// Returns the cargo target directory for plugins, which all build profiles share. Clones of the repository share the
-/// directory only if the toolchain compiles the standard library from source. Sharing then avoids compiling the library
-/// again.
+/// Returns the cargo target directory for building plugins. All build profiles use the same directory.
+///
+/// Each clone of the repository normally gets its own directory. If `builds_std` is set, the clones share one, so that
+/// the standard library is compiled only once.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
     let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");

@@ -32,7 +32,8 @@ pub enum CacheState {
     Intact,
     /// The directory did not match the fingerprint. The affected plugins are compiled again on their next use.
     Repaired {
-        /// The sorted names of the deleted files. Empty if files were missing or only the fingerprint was damaged.
+        /// The sorted names of the files that were deleted from the cache. The list can be empty, for example if only
+        /// the cache's file of hashes (the fingerprint) was damaged.
         removed: Vec<String>,
     },
 }
@@ -115,8 +116,8 @@ impl Cache {
         let kept = dir_lock.and_then(|_dir_lock| {
             write_atomic(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
-            // Record only the new file's hash. Recording the current hashes of the other files would accept any that
-            // were corrupted since they were written.
+            // Record the hash of the new file only. Another cached file may have become corrupt, and recording its
+            // current hash would hide the corruption.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
@@ -195,7 +196,8 @@ impl Cache {
     }
 }
 
-/// Deletes unrecorded entries without reading them, because an entry could be a symlink to any path.
+/// Deletes every entry of the cache directory that `recorded` does not list. Such an entry is never read, because it
+/// could be a symlink to any path.
 fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {

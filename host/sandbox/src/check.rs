@@ -252,7 +252,8 @@ impl mks_laws::Resolver for TestedResolver<'_> {
             return None;
         }
         let (columns, values) = (columns(&[conflict]), contents(conflict));
-        // A node returns oversized siblings to the client unmerged, so the plugin need not have memory for them.
+        // Skip the plugin call if the siblings are too large to merge. A real node does so too, and returns all
+        // siblings to the client.
         if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
             return Some(Ok(Answer::KeepAll));
         }

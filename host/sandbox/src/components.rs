@@ -59,8 +59,8 @@ impl Components {
         Ok(None)
     }
 
-    /// Whether this node stores the component among the built-in plugins that it serves to peers. Checks only that the
-    /// file exists, not its hash.
+    /// Whether this node has a file for the built-in plugin `hash`, which peers can download. The file's content is not
+    /// verified.
     #[must_use]
     pub fn is_builtin(&self, hash: ResolverHash) -> bool {
         path(&self.builtin, hash).exists()
@@ -172,7 +172,8 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let (path, kind) = (entry.path(), entry.file_type()?);
-        // Delete unknown entries without reading them, because an entry could be a symlink to any path.
+        // Delete every entry that is not a valid plugin file. Read only regular files that are named by a hash, because
+        // a symlink could point anywhere.
         let is_whole = match hash_from_name(&path) {
             Some(hash) if kind.is_file() => read_verified(&path, hash)?.is_some(),
             _ if kind.is_dir() => fs::remove_dir_all(&path).map(|()| false)?,

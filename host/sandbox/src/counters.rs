@@ -28,7 +28,7 @@ pub struct ResolverCounters {
     pub conflicts: u64,
     /// Calls that trapped, timed out or returned invalid output. All versions of those conflicts were kept.
     pub failures: u64,
-    /// Instances created. Built-in resolvers reuse their instances until a call fails. Other resolvers get a fresh
-    /// instance for every batch.
+    /// The number of plugin instances created. A built-in resolver reuses an instance until a call fails. An uploaded
+    /// resolver gets a new instance for every batch of conflicts.
     pub instances: u64,
 }

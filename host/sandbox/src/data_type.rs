@@ -28,18 +28,20 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 /// The maximum number of states in one `merge` call.
 pub const STATES_MAX: usize = 64;
-/// States up to this total size are merged in one call. Larger states are merged one at a time, because a plugin's
-/// memory is freed only when the call ends.
+/// The maximum total size of the CRDT states that one plugin call merges as a batch. Larger states are merged one per
+/// call, because the plugin's memory is freed only when a call ends.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
-/// A call's deadline grows by one millisecond per this many input bytes. An or-set of short strings needs a fraction of
-/// that time.
+/// A plugin call gets one extra millisecond for this many input bytes. That is ample: the or-set data type needs only a
+/// fraction of the time, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// The circuit breaker budgets a call's CPU time by the number of conflicts that the call resolves. A CRDT call has no
-/// conflicts, so this many bytes of state count as one conflict.
+/// Converts the size of a CRDT state into a number of conflicts. The circuit breaker needs that number, because it
+/// grants CPU time per conflict.
 const BYTES_PER_CONFLICT: usize = 10;
-/// The bytes of memory that a call may use per input byte. An or-set of short strings needs less than 100.
+/// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
+/// needs less than 100 bytes per input byte.
 const MEMORY_PER_BYTE: usize = 1 << 10;
-/// A plugin holds at least this many copies of its input in memory, in encoded, decoded and output form.
+/// The minimum ratio of a plugin's memory use to its input size. The plugin holds the data in encoded form, in decoded
+/// form and as output.
 const COPIES_MIN: usize = 4;
 
 /// The result of applying an operation.
@@ -47,8 +49,8 @@ const COPIES_MIN: usize = 4;
 pub struct Effect {
     /// The new state.
     pub state: Vec<u8>,
-    /// A CRDT delta that carries the operation's change to other replicas. Set only if it is smaller than the full
-    /// state.
+    /// The operation's effect as a CRDT delta, for sending to other replicas. Set only if the delta is smaller than the
+    /// full state.
     pub delta: Option<Vec<u8>>,
     /// The reply for the client.
     pub reply: Option<Vec<u8>>,
@@ -127,7 +129,8 @@ pub(crate) struct Bounds {
     pub(crate) deadline_ms: u64,
     /// The size limit for an operation, and for a state that an operation enlarges.
     pub(crate) state_bytes_max: usize,
-    /// The memory limit for an operation that enlarges a state, and the base limit for all other calls.
+    /// The memory limit for an operation that makes a CRDT state larger, in bytes. Other plugin calls get this amount
+    /// plus an allowance for their input.
     pub(crate) growth_bytes_max: usize,
     /// The upper limit on the memory of any instance.
     pub(crate) memory_bytes_max: usize,
@@ -155,8 +158,8 @@ pub struct DataType {
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
     bounds: Bounds,
-    /// Whether the plugin is built into this or another node's binary. Built-in plugins are tested with their release
-    /// and can't be removed, so they are never suspended.
+    /// Whether the plugin ships in the binary of some node, not necessarily this node. The circuit breaker never
+    /// suspends a built-in plugin: it was tested with its release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -183,7 +186,8 @@ impl std::fmt::Debug for DataType {
     }
 }
 
-/// The result of a plugin call. The outer error is a trap, and the inner error is a rejection by the plugin.
+/// The result of a plugin call. The outer `Err` means that the plugin trapped. The inner `Err` means that the plugin
+/// rejected its input.
 type CallResult<T> = wasmtime::Result<Result<T, String>>;
 
 impl DataType {
@@ -286,8 +290,8 @@ impl DataType {
 
     /// Merges one or more states, using several plugin calls if the states are many or large.
     pub(crate) fn join_all(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        // The states to merge were already stored, so an invalid state counts as a plugin failure, not as a client
-        // error.
+        // Report an invalid CRDT state as a plugin failure. The states come from storage, so the client is not at
+        // fault.
         let failed = |error: DataTypeError| match error {
             DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
             error => TypeError::Failed(error.to_string()),
@@ -348,8 +352,9 @@ impl DataType {
         self.delta.as_ref().map(|_| self.call_fresh(state.len(), |instance| self.summary_in(instance, state)))
     }
 
-    /// Returns the part of `state` that a peer with this summary lacks, if any. The outer `None` means that the data
-    /// type does not support summaries.
+    /// Computes the delta that a peer needs to catch up with `state`. `summary` describes the peer's state.
+    ///
+    /// Returns `None` if the data type does not support summaries, and `Some(Ok(None))` if the peer is up to date.
     ///
     /// # Errors
     /// Fails if the state or the summary is invalid, or the plugin call fails.
@@ -444,7 +449,8 @@ impl DataType {
         Ok(Instance { crdt, delta: delta.transpose().map_err(explain)?, store })
     }
 
-    /// Runs `call` in a fresh instance that is sized for `given` input bytes, and updates the counters.
+    /// Runs `call` in a new plugin instance, and updates the call statistics. `given` is the input size in bytes, which
+    /// determines the time and memory limits.
     fn call_fresh<T>(
         &self,
         given: usize,
@@ -462,8 +468,8 @@ impl DataType {
         answer
     }
 
-    /// Classifies the error of an operation or query on a stored CRDT state. If the plugin can't read that state, the
-    /// client's input is not at fault. A rejection by the plugin then counts as a plugin failure.
+    /// Decides whether the client or the plugin is to blame for a failed operation or query. A rejection normally
+    /// blames the client. It blames the plugin if the plugin can't read the stored CRDT state either.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {
@@ -497,8 +503,8 @@ impl DataType {
         fits("the input of a call", given, self.bounds.memory_bytes_max / COPIES_MIN)?;
         let deadline = self.bounds.deadline(given);
         deadline.start(&mut instance.store);
-        // Allow three times the size limit for the output: one plugin call may return a CRDT state, a delta and a
-        // reply.
+        // One plugin call may return three outputs: a CRDT state, a delta and a reply. So allow three times the size
+        // limit of one output.
         instance.store.set_hostcall_fuel(self.bounds.state_bytes_max.saturating_add(given).saturating_mul(3));
         let answer = call(instance).map_err(|error| self.engine.call_error(deadline, &instance.store, &error))?;
         answer.map_err(|reason| DataTypeError::Refused(shorten(reason)))
@@ -509,8 +515,8 @@ impl DataType {
         fits(what, bytes, self.bounds.state_bytes_max.saturating_add(given))
     }
 
-    /// Checks that a CRDT value that an operation has enlarged is still small enough to merge its diverged replicas
-    /// later.
+    /// Checks a CRDT value's size after an operation has made the value larger. The value must stay small enough that
+    /// diverged replicas can be merged later.
     fn check_growth(&self, state_bytes: usize, memory_bytes: usize) -> Result<(), DataTypeError> {
         let Bounds { state_bytes_max, growth_bytes_max, .. } = self.bounds;
         let of = |what, bytes, max| if bytes <= max { Ok(()) } else { Err(DataTypeError::Full { what, bytes, max }) };

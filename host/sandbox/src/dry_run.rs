@@ -9,8 +9,8 @@ use mks_logic::port::{
 };
 use std::sync::Arc;
 
-/// Calls resolvers and data types that are on trial. The normal resource limits apply, but failures do not trip the
-/// circuit breaker. So a failed trial in one keyspace does not suspend the plugin in other keyspaces.
+/// Calls resolvers and data types that an operator is trying out on a keyspace. The normal resource limits apply.
+/// Failures bypass the circuit breaker, so they can't suspend a plugin that other keyspaces depend on.
 #[derive(Clone, Debug)]
 pub struct DryRun(Arc<Sandbox>);
 

@@ -19,7 +19,8 @@ use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline};
 const TICK: Duration = Duration::from_millis(5);
 /// The stack limit of a plugin, in bytes. Host threads have a stack of 2 MiB.
 const STACK_BYTES_MAX: usize = 256 << 10;
-/// Unmapped bytes after each memory, so that small out-of-bounds offsets fault and need no check.
+/// The size of the unmapped guard region after each WebAssembly memory. An access in this region traps, so small
+/// offsets need no bounds check.
 const GUARD_BYTES: u64 = 64 << 10;
 /// The address space reserved for each linear memory. It covers all 32-bit addresses, so accesses need no bounds
 /// checks.
@@ -127,8 +128,8 @@ impl From<CallError> for String {
     }
 }
 
-/// Whether the OS or the instance pool ran out of resources. A plugin that traps or exceeds its own limits causes
-/// errors of other types.
+/// Whether `error` means that the OS or the pool of plugin instances ran out of resources. False if the plugin trapped
+/// or exceeded its own limits.
 fn is_shortage(error: &wasmtime::Error) -> bool {
     if error.is::<PoolConcurrencyLimitError>() || error.is::<OutOfMemory>() {
         return true;
@@ -191,14 +192,15 @@ impl Engine {
         self.shortages.load(Relaxed)
     }
 
-    /// A hash of the compiler version, its settings and the target CPU. Native code with a different tag can't be used.
+    /// Returns a hash of the compiler version, the compiler settings and the target CPU. Cached native code is usable
+    /// only if it was compiled under the same hash.
     pub(crate) fn code_tag(&self) -> String {
         let mut hasher = TagHasher(blake3::Hasher::new());
         self.engine.precompile_compatibility_hash().hash(&mut hasher);
         hasher.0.finalize().to_hex()[..16].to_owned()
     }
 
-    /// Creates a store for one instance with the default memory limit, and starts `deadline`.
+    /// Creates a wasmtime `Store` for one plugin instance, with the default memory limit. `deadline` starts to run now.
     pub(crate) fn store(&self, deadline: Deadline) -> Store<HostState> {
         self.store_with(deadline, self.instance_bytes_max)
     }
@@ -246,7 +248,8 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// The number of timer ticks (half of the deadline) after which the host first samples a running call's CPU time.
+    /// The number of timer ticks until the host first samples the CPU time of a plugin call. This is half of the call's
+    /// deadline.
     const fn first_check(self) -> u64 {
         self.ticks / 2
     }
@@ -280,9 +283,9 @@ impl Deadline {
 
 /// Distinguishes a plugin that runs too long from a plugin whose thread is starved of CPU time.
 ///
-/// A timeout caused by a busy machine would put an innocent plugin into quarantine. So the host samples the thread's
-/// CPU time after half of the deadline. At the deadline, the host interrupts the call only if the thread has been
-/// running since that sample.
+/// A busy machine must not cause a timeout, which could put a correct plugin into quarantine. So the host samples the
+/// thread's CPU time halfway to the deadline, and again at the deadline. If the thread got too little CPU time in
+/// between, the host extends the deadline.
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
@@ -296,12 +299,13 @@ impl CallTimer {
         Self { deadline, since: None, checks: 0 }
     }
 
-    /// Decides whether to interrupt the call. `worked` is the total CPU time of the calling thread.
+    /// Decides whether to interrupt a running plugin call or to give it more time. `worked` is the CPU time that the
+    /// thread has used in total.
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // The thread counts as busy if it ran for half of the time between two checks. The margin is needed because
-        // timer ticks are coarse and arrive late on a loaded machine.
+        // The plugin has used up its time if its thread ran for at least half of the check interval. Requiring the
+        // whole interval would be too strict: timer ticks are coarse, and arrive late under load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
@@ -346,15 +350,16 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
     config
 }
 
-/// The minimum address space to reserve for each linear memory. Reserved space costs nothing until it is used. Each
-/// store sets its own limit on how much an instance may use.
+/// Returns the minimum address space to reserve for each WebAssembly memory. Unused address space costs nothing. The
+/// actual memory limit is set separately for each plugin instance.
 fn slot_bytes(options: &SandboxOptions) -> usize {
     options.instance_bytes_max.max(options.data_type_bytes_max)
 }
 
 fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
     let instances = options.instances_max;
-    // If the kernel can't report dirty pages, keeping memory resident would mean zeroing all of it on every reuse.
+    // Keep an instance's memory resident for reuse only if the kernel can report dirty pages. Otherwise, every reuse
+    // would have to zero all resident pages.
     let (keep, keep_table) = match PoolingAllocationConfig::is_pagemap_scan_available() {
         true => (KEEP_BYTES, KEEP_TABLE_BYTES),
         false => (0, 0),

@@ -73,8 +73,8 @@ pub enum SandboxError {
         component: String,
         /// The WIT interface that the component must export.
         expected: &'static str,
-        /// The interfaces that the component exports instead of the required one, or a description of the type
-        /// mismatch.
+        /// What the component exports instead. Either lists the exported interfaces, or describes how their types
+        /// differ from the required types.
         found: String,
     },
     /// The plugin trapped, timed out, ran out of memory, or returned an invalid description.

@@ -21,23 +21,23 @@ const CONNECTIONS_MIN: usize = 2;
 /// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// The limit on the total CPU time of a plugin's slow calls within one second. Exceeding the limit counts as one
-/// failure.
+/// The CPU time per second that a plugin may spend in slow calls. If the plugin uses more, the circuit breaker records
+/// one failure.
 const SLOW_MAX: Duration = Duration::from_millis(250);
 /// The sliding window in which the CPU time of slow calls is added up.
 const SECOND: Duration = Duration::from_secs(1);
-/// A plugin call below this CPU time never counts as slow. Many fast calls indicate a high write rate, not a slow
-/// plugin.
+/// The CPU time from which a plugin call can count as slow. The circuit breaker ignores faster calls, whose total time
+/// only reflects the write rate.
 const SLOW: Duration = Duration::from_millis(1);
-/// The threshold for a slow resolver call scales with the size of the batch. The call is allowed the CPU time [`SLOW`]
-/// for each group of this many conflicts.
+/// Larger batches may take longer before a resolver call counts as slow. The allowed CPU time is [`SLOW`] per this many
+/// conflicts.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    /// Whether the plugin is suspended. Mirrors whether `Recent::reason` is set, so that readers need not take the
-    /// lock.
+    /// Whether the plugin is suspended. `Recent::reason` holds the same information behind a mutex. This flag can be
+    /// read without locking.
     suspended: AtomicBool,
     recent: Mutex<Recent>,
 }
@@ -92,14 +92,16 @@ impl Faults {
         let (begun, work) = (Instant::now(), ThreadTime::now());
         let answer = call();
         let now = Instant::now();
-        // CPU time can't exceed wall time, so fast calls skip the system call that reads the thread's CPU clock.
+        // Reading the thread's CPU clock costs a system call. Skip that if the wall time already shows that the plugin
+        // was fast.
         if now.saturating_duration_since(begun) >= SLOW {
             self.record_work(now, conflicts, work.elapsed());
         }
         answer
     }
 
-    /// Records the CPU time of a call that ended at `now`. Too much time in slow calls counts as a failure.
+    /// Records the CPU time of a plugin call that ended at `now`. If the plugin's slow calls exceed their CPU budget,
+    /// also records a failure.
     fn record_work(&self, now: Instant, conflicts: usize, work: Duration) {
         if work < SLOW * (conflicts / CONFLICTS_PER_SLOW).max(1) as u32 {
             return;
@@ -164,8 +166,8 @@ mod tests {
         assert!(!faults.is_suspended());
     }
 
-    /// Whether the circuit breaker suspends a plugin after `failures`. Each failure is a pair of key hashes and a
-    /// client connection.
+    /// Feeds `failures` to a new circuit breaker, and returns whether it suspends the plugin. Each failure lists the
+    /// hashes of the affected keys, and the client's connection.
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {
@@ -184,8 +186,8 @@ mod tests {
         assert!(suspends_for((0..100).map(|i| (vec![i], Some(1))).chain([(vec![99], Some(2))])));
     }
 
-    /// Simulates a minute with `calls` calls per second, each with `conflicts` conflicts and `work` CPU time. Returns
-    /// the reason if the plugin ends up suspended.
+    /// Simulates one minute of plugin calls, at `calls` per second. Each call resolves `conflicts` conflicts and takes
+    /// the CPU time `work`. Returns the reason for the suspension if the circuit breaker trips.
     fn suspends(calls: u32, conflicts: usize, work: Duration) -> Option<String> {
         let (faults, begin) = (Faults::default(), Instant::now());
         for i in 0..calls * 60 {

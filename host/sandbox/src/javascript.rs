@@ -3,7 +3,8 @@
 //! `componentize-qjs` before 0.5 passes 64-bit integers to JavaScript as doubles. Real timestamps are so large that 16
 //! adjacent values round to the same double. A resolver may then keep the earlier of two writes.
 
-/// The engine's source path, up to the minor version, as it appears in the error messages embedded in a component.
+/// The text to search for in a plugin to find the version of its JavaScript engine. The engine's error messages contain
+/// this source path, followed by the minor version.
 const LIBRARY: &[u8] = b"/rquickjs-core-0.";
 /// The first minor version of `rquickjs-core` that keeps 64-bit integers exact.
 const EXACT: u32 = 14;

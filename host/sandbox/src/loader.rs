@@ -199,8 +199,9 @@ impl Loader {
         Ok(component)
     }
 
-    /// Rejects all imports except `allowed`, the debug interface, types, and this project's type-only interfaces. Types
-    /// grant no capabilities.
+    /// Rejects a plugin that has a forbidden import. A plugin may import the interfaces in `allowed` and the debug
+    /// interface. It may also import types, and this project's interfaces that contain only types. A type gives no
+    /// access to the host.
     pub(crate) fn audit(&self, name: &str, component: &Component, allowed: &[Interface]) -> Result<(), SandboxError> {
         let kind = component.component_type();
         for (import, item) in kind.imports(self.engine.inner()) {

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 pub struct SandboxOptions {
     /// The directory for cached native code, created if missing. The sandbox deletes unknown files from its cache.
     pub directory: PathBuf,
-    /// The deadline for a resolver to process one batch, in milliseconds. It is rounded up to the next clock tick, plus
-    /// one tick. Time in which the thread is starved of CPU does not count.
+    /// The time limit for a resolver to process one batch of conflicts, in milliseconds. The sandbox rounds the limit
+    /// up to whole timer ticks, and adds one tick. Time spent waiting for a CPU does not count.
     pub resolver_deadline_ms: u64,
     /// The deadline for one call of a storage adapter while the node starts, in milliseconds.
     pub adapter_deadline_ms: u64,
@@ -19,10 +19,13 @@ pub struct SandboxOptions {
     pub engine_deadline_ms: u64,
     /// The deadline for one call of a data type, in milliseconds. Calls with large states get more time.
     pub data_type_deadline_ms: u64,
-    /// The size limit for an operation on a data type, and for a state that an operation enlarges, in bytes.
+    /// The size limit for the input and result of a CRDT operation, in bytes. The resulting state is checked only if it
+    /// has grown.
     pub state_bytes_max: usize,
-    /// The memory limit of a data type instance, in bytes; a multiple of 64 KiB. An operation that enlarges a value may
-    /// use only `instance_bytes_max`. The rest is reserved for merging diverged copies of such values.
+    /// The memory limit of a data type's plugin instance, in bytes. Must be a multiple of 64 KiB.
+    ///
+    /// An operation that makes a value larger has the lower limit `instance_bytes_max`. The difference leaves enough
+    /// memory to merge diverged replicas of the value.
     pub data_type_bytes_max: usize,
     /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,

@@ -5,7 +5,8 @@
 
 use wasmtime::{AsContext, Trap, WasmCoreDump};
 
-/// The start marker. Both markers use control characters, which do not occur in messages.
+/// Marks the start of a panic message in a plugin's memory. The start and end markers use control characters, which
+/// messages never contain.
 const BEGIN: &[u8] = b"\x01mks-panic\x02";
 const END: u8 = 3;
 /// The maximum length of a panic message, in bytes. Longer messages are truncated.
@@ -27,8 +28,8 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // Skip empty matches: the plugin's memory also holds the SDK's start and end markers as constants, with no
-            // message between them.
+            // Ignore a start marker that no message follows. The SDK's own constants for the markers are also in the
+            // plugin's memory, and look like an empty message.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }

@@ -68,9 +68,9 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// The deadline for resolving a conflict by value grows by one millisecond per this many bytes of values. Resolvers get
-/// less time during a write than during a read, because they block the only writer thread. A JSON merge in JavaScript
-/// uses a third of the time allowed during a read.
+/// A resolver that reads values gets one extra millisecond for this many bytes of values. For comparison, a JSON merge
+/// in JavaScript needs a third of the time that a read allows. A write allows less time, because the resolver then
+/// blocks the only writer thread.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
@@ -91,8 +91,8 @@ pub struct Resolver {
     pub(crate) merge_bytes_max: usize,
     /// A lock-free pool of idle instances whose last call succeeded. `None` for [`Reuse::Never`].
     warm: Option<ArrayQueue<Instance>>,
-    /// Whether the plugin is built into this or another node's binary. Built-in plugins are tested with their release
-    /// and can't be removed, so they are never suspended.
+    /// Whether the plugin ships in the binary of some node, not necessarily this node. The circuit breaker never
+    /// suspends a built-in plugin: it was tested with its release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -220,8 +220,8 @@ impl Resolver {
         self.settle.is_some()
     }
 
-    /// Returns one verdict per conflict, based on metadata. If the resolver needs a conflict's values, all versions are
-    /// kept.
+    /// Resolves a batch of conflicts from their metadata alone, and returns one verdict per conflict. If the resolver
+    /// can't decide a conflict without the values, the verdict keeps all versions.
     pub(crate) fn resolve_batch(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         self.begin_call()?;
         let verdicts = self.dry_run(conflicts);
@@ -348,7 +348,8 @@ impl Resolver {
         };
         let deadline = self.deadline.extended((values.bytes() / bytes_per_ms) as u64);
         deadline.start(store);
-        // Limit the resolver's output to the largest allowed merged value, plus a list of version indexes, plus slack.
+        // Limit the size of the resolver's output. The limit covers the largest allowed merged value, the indexes of
+        // the versions to keep, and a safety margin.
         store.set_hostcall_fuel(merged_bytes_max.saturating_add(SLACK_BYTES).saturating_add(rows * 16));
         store.data_mut().siblings = Some(Siblings::new(values));
         let verdict = settle.call_by_value(&mut *store, &siblings);

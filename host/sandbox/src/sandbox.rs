@@ -287,7 +287,7 @@ impl Sandbox {
         if let Some(known) = installed.get(&data_type.hash()) {
             return Ok(Arc::clone(known));
         }
-        // Built-in data types do not count towards the limit on installed data types, because there are only a few.
+        // The limit on installed data types applies only to uploaded plugins. There are only a few built-in data types.
         if !builtin && installed.values().filter(|known| !known.builtin).count() >= self.data_types_max {
             return Err(SandboxError::TooManyDataTypes(self.data_types_max));
         }
@@ -364,10 +364,10 @@ impl Sandbox {
         resolver.map(|resolver| with(&resolver))
     }
 
-    /// Merges siblings by calling the resolver through `ask`.
+    /// Merges siblings with the resolver `hash`. The closure `ask` makes the actual plugin call.
     ///
-    /// An instance needs memory for the values, the merged result and its own work. Siblings that are too large are
-    /// rejected before the call, so they do not count as a failure of the resolver.
+    /// The siblings, the merged value and the plugin's working data must all fit in the plugin's memory. Oversized
+    /// siblings are rejected before the call, so the resolver is not blamed for them.
     pub(crate) fn merge_with(
         &self,
         hash: ResolverHash,

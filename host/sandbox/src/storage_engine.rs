@@ -22,7 +22,8 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:storage-engine/e
 pub(crate) const FILES: Interface = Interface("my-key-store:storage-engine/files@0.1.0");
 /// The memory limit of one storage engine instance, in bytes.
 const MEMORY_BYTES: usize = 256 << 20;
-/// The maximum number of storage engine instances. Each open store needs one, including stores on trial and copies.
+/// The maximum number of instances of storage engine plugins. Each open store needs one instance. Shadow stores
+/// (engines on trial) and copies of a store count too.
 const INSTANCES_MAX: u32 = 8;
 /// The deadline for `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
@@ -222,7 +223,8 @@ impl Running {
     }
 }
 
-/// The table's number in the WIT contract. Tables are numbered in the order of their tags.
+/// Returns the number that identifies `table` in calls to a storage engine plugin. The numbers follow the order of the
+/// variants of [`Table`].
 fn number(table: Table) -> u8 {
     table as u8
 }
@@ -262,8 +264,8 @@ impl PluginEngine for Running {
         })?;
         let wit::Page { keys, key_ends, values, ends, is_last } = found;
         let page = Page { rows: Rows { names: keys, name_ends: key_ends, values, ends }, is_last };
-        // The caller resumes after the page's last key. An invalid page could make the scan loop endlessly or skip
-        // keys.
+        // Validate the page of keys that the plugin returned. The scan continues after the page's last key, so a wrong
+        // key could cause an endless loop or skip data.
         check_page(&page, start, end).map_err(|why| self.poison(why))?;
         Ok(page)
     }

@@ -44,8 +44,9 @@ const PROFILE: [(&str, &str); 6] = [
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// The WebAssembly linker for Debian's Rust toolchain, whose packages omit rustc's own linker.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
-/// A rustc wrapper that keeps the project's path out of the compiled modules, with `--remap-path-prefix`. If cargo
-/// passed that flag, the flags would differ per project, and cargo would rebuild the standard library.
+/// A shell script that wraps rustc and removes the project's path from the compiled plugins. The script adds
+/// `--remap-path-prefix` without cargo seeing the flag. Otherwise each project would have different flags, and cargo
+/// would rebuild the standard library for each project.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
@@ -111,8 +112,8 @@ fn debian_lacks() -> Vec<&'static str> {
 }
 
 impl Toolchain {
-    /// Whether plugin builds must compile the standard library from source. Plugin projects may share a cargo target
-    /// directory only in that case.
+    /// Whether this toolchain compiles the standard library from source when it builds a plugin. If so, plugin projects
+    /// may share a cargo target directory. Otherwise each project needs its own.
     #[must_use]
     pub fn builds_std(&self) -> bool {
         self.build_std
@@ -162,8 +163,8 @@ impl Toolchain {
     }
 }
 
-/// Deletes the built modules. Their file names contain no hash, so cargo would treat another project's module as up to
-/// date.
+/// Deletes the `.wasm` files of earlier builds from the shared target directory. Two projects can produce the same file
+/// name, so cargo could mistake another project's file for an up-to-date build.
 fn remove_modules(target_dir: &Path) -> io::Result<()> {
     let files = fs::read_dir(target_dir.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
     let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));

@@ -30,7 +30,8 @@ const RANDOM_BYTES_MAX: u32 = 64;
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of bytes that a storage adapter may add to a value when encoding it.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
-/// The size limit for the output of one plugin call. It allows for the bytes that a chain of adapters may add.
+/// The size limit for the output of one adapter call. The limit leaves space for values to grow as several adapters
+/// encode them in turn.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of idle instances per built-in adapter: one for the writer thread and one for each reader thread.
 const WARM_MAX: usize = 8;
@@ -230,8 +231,8 @@ impl ValueAdapter {
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// Counts stored values that appear to use an unknown encryption key or format. A single such value suggests a bit
-    /// flip in its key id. Many suggest that the adapter changed its format but kept the format's name.
+    /// Counts stored values whose encryption key or format the adapter does not recognize. A single case suggests a bit
+    /// flip in the value's key id. Many cases suggest that the adapter changed its format without renaming the format.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;

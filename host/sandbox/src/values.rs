@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
-/// In one call, a resolver plugin may read this multiple of the total size of the conflicting values.
+/// Limits how often a resolver may reread its input. One call may read the total size of the conflicting values this
+/// many times.
 const READS_MAX: u64 = 4;
-/// Bytes added to the limit on what a resolver may read. A merged value may also exceed its inputs by this amount.
+/// A margin for two size limits. A resolver may read this many bytes beyond its normal read limit. A merged value may
+/// be this much larger than its inputs.
 pub(crate) const SLACK_BYTES: usize = 64 << 10;
 
 /// A key and the values of its conflicting versions, sorted by the dots of the versions.
@@ -34,8 +36,8 @@ impl Siblings {
         Self { values, bytes_left }
     }
 
-    /// Copies `bytes` for the plugin and counts them against its read limit. Exceeding the limit aborts the plugin
-    /// call.
+    /// Copies `bytes` for a resolver plugin, and deducts their length from the plugin's read budget. If the budget is
+    /// exceeded, the plugin call is aborted.
     pub(crate) fn metered_copy(&mut self, bytes: &Bytes) -> wasmtime::Result<Vec<u8>> {
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(|| {
             let most = self.values.bytes() as u64 * READS_MAX + SLACK_BYTES as u64;

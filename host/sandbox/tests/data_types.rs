@@ -197,7 +197,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // The size limit for CRDT states applies only to the result of an operation. A stored state may exceed the limit.
+    // An oversized CRDT state is still valid. The size limit only rejects an operation that produces such a state.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -205,7 +205,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // Encode the set's causal context, which is one gapless range of counters from one node.
+    // Encode the or-set's causal context. It has one entry: `node` made all writes with the counters in `items`.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);

@@ -58,7 +58,8 @@ pub(crate) fn adapter(answer: &[u8]) -> Vec<u8> {
     component(&text, "my-key-store:storage-adapter/adapter@0.1.0", ADAPTER)
 }
 
-/// Encodes a storage adapter's successful reply that selects the engine fjall, in the canonical ABI of components.
+/// Builds the bytes that a storage adapter returns to select the storage engine fjall. The layout follows the canonical
+/// ABI of WebAssembly components.
 pub(crate) fn plan(sees: u8, cache_bytes: u64, memtable_bytes: u64, workers: u32) -> Vec<u8> {
     let mut bytes = vec![0; 56];
     bytes[8..12].copy_from_slice(&512u32.to_le_bytes());
@@ -96,7 +97,8 @@ fn escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\{byte:02x}")).collect()
 }
 
-/// The types and functions of a WIT interface, and the text that wraps a core module's functions to export them.
+/// Describes a WIT interface. The tests use the description to wrap a core WebAssembly module in a component that
+/// exports the interface.
 struct Interface {
     /// The interface's types, as (name, definition). A definition may refer to earlier types.
     types: &'static [(&'static str, &'static str)],
@@ -147,10 +149,10 @@ const ADAPTER: &Interface = &Interface {
     ],
 };
 
-/// Wraps a core module whose exports are named `<interface>#<function>`.
+/// Wraps a core WebAssembly module in a component. The module's exports must be named `<interface>#<function>`.
 ///
-/// A component may only export functions whose types have exported names. So an inner component imports the lifted
-/// functions, and re-exports them together with the named types.
+/// A component can export a function only if it also exports the function's types by name. So the wrapper has an inner
+/// component, which imports the functions and exports them again with their types.
 fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     let each = |list: &[(&str, &str)], write: &dyn Fn(&str, &str) -> String| -> String {
         list.iter().map(|(name, what)| write(name, what)).collect()

@@ -45,8 +45,10 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     encoded.unwrap_or_else(|error| panic!("{error:#}\n{text}"))
 }
 
-/// Builds a resolver plugin that decides from metadata with the WebAssembly code `body`. There, `$conflicts` is the
-/// number of conflicts, and `$ends` points to the end offset of each conflict's versions.
+/// Builds a resolver plugin that uses only metadata. `body` is the WebAssembly code that decides a batch of conflicts.
+/// The code can use two parameters:
+/// - `$conflicts` is the number of conflicts.
+/// - `$ends` points to an array with the index at which each conflict's versions end.
 pub(crate) fn resolver(contract: &str, version: &str, body: &str) -> Vec<u8> {
     component(contract, "resolver", "", &resolve(version, body))
 }
@@ -99,8 +101,8 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     )
 }
 
-/// Builds a data type plugin whose `update` and `merge` run the WebAssembly code `body`. Its other functions return the
-/// zeroes at address 256, which encode an empty `ok`.
+/// Builds a data type plugin whose `update` and `merge` run the WebAssembly code `body`. The plugin's other operations
+/// succeed with an empty result, which the zeroed memory at address 256 encodes.
 pub(crate) fn data_type(body: &str) -> Vec<u8> {
     let functions = format!(
         r#"(func $deeper (param i32) (result i32) (i32.add (i32.const 1) (call $deeper (local.get 0))))
@@ -141,8 +143,8 @@ pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// Returns WebAssembly code for a storage adapter that replies with the engine settings at address 256. They name the
-/// engine by the first `engine_bytes` bytes of "fjall".
+/// Returns WebAssembly code for a storage adapter that returns fixed engine settings, stored at address 256. The engine
+/// name in the settings is "fjall", cut to `engine_bytes` bytes.
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
     // The engine settings ask for two worker threads, and for zero bytes of cache and memtables.
     format!(
@@ -155,13 +157,13 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
     )
 }
 
-/// Builds a storage adapter plugin that encodes values with the WebAssembly code `pack`, and decodes them with
-/// `unpack`. The code can use the parameters `$values`, `$values_bytes`, `$ends` and `$rows`.
+/// Builds a storage adapter plugin from two pieces of WebAssembly code: `pack` encodes values, and `unpack` decodes
+/// them. Both can read the batch of values through the parameters `$values`, `$values_bytes`, `$ends` and `$rows`.
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // Address 600 holds the result of the adapter's `start` function. The result is `ok`, has no settings, and requests
-    // no random bytes. The name of the storage format is at address 640.
+    // The adapter's `start` function returns a constant result, stored at address 600. The result means success, with
+    // empty settings and no request for random bytes. It points to the storage format's name at address 640.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -9,7 +9,8 @@ use mks_sandbox::{Moment, Outcome, Plugin, Sandbox, SandboxError, Values};
 
 const CART: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cart-merge.wasm"));
 
-/// Builds WebAssembly code that returns a resolver's decision at address 64: the enum tag, then two 32-bit words.
+/// Builds WebAssembly code that writes a resolver's decision to address 64 and returns that address. `case` is the kind
+/// of decision. `first` and `second` are the two 32-bit words of its payload.
 fn verdict(case: u32, first: &str, second: u32) -> String {
     format!(
         "(i32.store8 (i32.const 64) (i32.const {case})) (i32.store (i32.const 68) {first})
@@ -62,8 +63,8 @@ fn by_value_verdicts_are_returned_unchanged() {
 #[test]
 fn values_and_the_key_can_be_read_whole_and_in_pieces() {
     let (_home, sandbox) = sandbox();
-    // Each host function below returns bytes to the plugin. Address 80 receives the pointer to those bytes and their
-    // length.
+    // The plugin reads bytes from the host and returns them as the merged value. Each host function below writes the
+    // pointer and length of its result to address 80.
     let merged = verdict(3, "(i32.load (i32.const 80))", 3);
     for (read, expected) in [
         ("(call $value (i32.const 1) (i32.const 80))", "two"),

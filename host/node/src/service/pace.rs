@@ -82,7 +82,7 @@ impl StreamLimits {
 #[derive(Debug)]
 pub struct Throttle {
     rate: Option<u64>,
-    /// The time until which readers must pause so that the bytes already read do not exceed the rate limit.
+    /// Readers pause until this time, which keeps their average read rate within the limit.
     due: Mutex<Instant>,
 }
 

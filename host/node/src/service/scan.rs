@@ -21,7 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A message of a scan's response is sent when it reaches this number of keys, [`CHUNK_BYTES`] or [`CHUNK_TIME`].
+/// A scan sends its next response message once it has collected this many keys. Reaching [`CHUNK_BYTES`] or
+/// [`CHUNK_TIME`] also sends the message.
 const CHUNK_KEYS: usize = 1_000;
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_TIME: Duration = Duration::from_millis(200);

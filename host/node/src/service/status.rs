@@ -41,8 +41,8 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }
 
-/// Replaces a warning's machine-local commands with `cluster.inspect_command`, if that is set. It is for operators who
-/// can't log in to a node's machine.
+/// Adapts a warning for operators who can't log in to a node's machine. A suggested command that must run on that
+/// machine is replaced with the setting `cluster.inspect_command`, if configured.
 fn for_site(handle: &Handle, warning: Warning) -> Warning {
     let command = &handle.site.inspect_command;
     if warning.machine == 0 || command.is_empty() {

@@ -20,11 +20,11 @@ use tokio_stream::wrappers::ReceiverStream;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream is closed if its client reads nothing for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// A scan or watch whose client has read nothing for this long is closed when the concurrency limit rejects another
-/// client.
+/// How long a client may leave a scan or watch unread before the stream counts as idle. The node closes idle streams
+/// when its concurrency limit rejects a new client.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
-/// A read that takes longer than this is assumed to wait for a replica, and releases the memory reserved for its
-/// result.
+/// How long a read may hold the memory reserved for its result. A slower read is probably waiting for a replica, so the
+/// memory is released.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The client of a stream.
@@ -39,8 +39,8 @@ pub(crate) struct Reader {
 /// The response messages of a scan or watch. An error ends the stream.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
-/// Awaits a read, and releases the memory reserved for its result if the read is slow. The caller must then resize the
-/// reservation to fit the result.
+/// Awaits a read. If the read is slow, `reservation` is released so that other requests can use the memory. Afterwards,
+/// the caller must resize `reservation` to the size of the result.
 pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
@@ -90,8 +90,8 @@ pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit:
     }
 }
 
-/// Streams response messages with backpressure: the next message is produced only while the client reads the previous
-/// one. A stream that is cut short always ends with an error, so that the client can't mistake it for complete.
+/// Streams response messages with backpressure, so the node produces messages only as fast as the client reads. An
+/// interrupted stream always ends with an error. The client thus can't mistake a partial response for a complete one.
 pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
     slot: Slot,

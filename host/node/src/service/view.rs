@@ -20,7 +20,8 @@ pub struct PeerView {
     pub clock_offset_ms: i64,
     /// The hints that this node holds for the peer.
     pub pending: HintCount,
-    /// The number of shared partitions that need anti-entropy, because writes were missed and no hint covers them.
+    /// The number of partitions that need anti-entropy with this peer, because a replica missed writes that have no
+    /// hint.
     pub needs_sync: u32,
 }
 
@@ -31,10 +32,10 @@ pub struct NodeView {
     pub incarnation: Incarnation,
     /// Whether this node has received the clock time of another member, or is the only member.
     pub hears_clocks: bool,
-    /// How far this node's clock is ahead of most other nodes' clocks (negative: behind). Set only if the offset
-    /// exceeds the limit, in which case this node coordinates no writes.
+    /// The offset of this node's clock from most other nodes' clocks. Positive means ahead. Set only if the offset
+    /// exceeds the allowed clock skew. This node then refuses to coordinate writes.
     pub clock_off_ms: Option<i64>,
-    /// How far timestamps are ahead of this node's wall clock. This happens after clocks were set back.
+    /// How far this node's write timestamps run ahead of its wall clock. They run ahead after a clock was set back.
     pub ahead_ms: u64,
     /// This node's view of each other member of the cluster.
     pub peers: Vec<PeerView>,
@@ -53,7 +54,7 @@ pub struct NodeView {
     pub change: Option<ChangeView>,
 }
 
-/// When this node first saw a ring change, and its progress at that time. Used to estimate when the change completes.
+/// The progress of a rebalancing when this node first saw it. This baseline is used to estimate the remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeView {
     /// The id of the ring change ([`mks_logic::cluster::Change::id`]).

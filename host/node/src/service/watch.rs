@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// The deadline of a long poll for changed keys. An owner without changes answers after half of this time.
+/// The timeout of a watch's long poll to an owner. If no key changes, the owner replies after half of the timeout.
 const POLL_MS: u64 = 10_000;
 /// How long a watch retries a failed request for changes. The watch then ends, so that its client tries another node.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(10));
@@ -72,8 +72,8 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
-/// A completed request for changes: its index in [`Subscription::polls`], its result, and the memory reserved for that
-/// result.
+/// A finished poll of a watch. The tuple holds the poll's index in [`Subscription::polls`], the poll's result, and the
+/// memory reserved for the result.
 type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
@@ -88,8 +88,8 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
-        // Keep the pending memory reservation across loop iterations, so that the watch keeps its position in the queue
-        // for memory.
+        // Requests for memory wait in a queue. Create this request outside the loop, so that the watch does not lose
+        // its place in each iteration.
         let mut next_page = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
@@ -139,8 +139,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends one of the watch's polls to an owner. `at` is the index of the poll. Only a poll that reads changed keys
-    /// needs a memory reservation.
+    /// Sends the watch's poll number `at` to an owner. `reservation` is the memory for the reply. It is needed only if
+    /// the poll fetches changed keys.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
@@ -160,7 +160,8 @@ impl Watch {
         }));
     }
 
-    /// Adds the encoded resume token to a watch message. Also adds the signer for the causal contexts in the message.
+    /// Prepares a watch message for the client. Attaches the token for resuming the watch, and the signer that turns
+    /// causal contexts into tokens.
     fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
         let cluster = self.handle.state.load().cluster;

@@ -31,8 +31,8 @@ async fn every_node_can_propose_and_sees_its_own_entry_applied() {
     cluster.converged().await;
 }
 
-/// Raft resends unacknowledged entries after each heartbeat interval. If a resend cancelled the transfer in progress, a
-/// large entry would never reach hundreds of nodes.
+/// Sending a large Raft entry to hundreds of nodes takes longer than a heartbeat interval. Raft resends unacknowledged
+/// entries after each interval. The resend must not cancel the running transfer, or the entry would never arrive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_take_longer_than_a_heartbeat_arrive() {
     let cluster = three().await;
@@ -71,7 +71,8 @@ async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // A real node that leaves proposes the `Left` entry after delivering its hints. Here the test proposes the entry.
+    // The test proposes the `Left` entry on behalf of node 4. A real node proposes that entry itself, after delivering
+    // its hints.
     propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
     assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");

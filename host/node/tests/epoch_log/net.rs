@@ -126,7 +126,8 @@ impl Cluster {
     pub(crate) async fn start(&mut self, node: u64) {
         let mut options = self.options(node);
         if options.bootstrap {
-            // Give the bootstrap node no seeds. It would wait for its seeds, and tests start those nodes later.
+            // Clear the bootstrap node's seed list. Otherwise the node would wait for seed nodes that the test has not
+            // started yet.
             options.join.clear();
         }
         self.start_with(node, options).await.unwrap();
@@ -176,8 +177,7 @@ impl Cluster {
         self.converged_without(0).await
     }
 
-    /// Waits until the cluster has formed and all running nodes have the same state. Ignores the node with the id
-    /// `other`.
+    /// Waits until the cluster has formed and all running nodes, except node `other`, agree on the cluster state.
     pub(crate) async fn converged_without(&self, other: u64) -> Arc<State> {
         wait("all nodes hold the same formed state", || {
             let logs = || self.logs.iter().filter(|(id, _)| **id != other);

@@ -34,8 +34,8 @@ fn reason(status: &Status) -> (Code, String) {
     (status.code(), detail_of(status).map(|detail| detail.reason).unwrap_or_default())
 }
 
-/// Returns the causal context that the event loop should receive for a key. The context covers all dots with a counter
-/// of at most `upto`.
+/// Builds the causal context that a test expects the node to decode from a client's token. `upto` is the highest write
+/// counter in the context.
 fn decoded(partition_key: &'static str, upto: u64) -> Option<Context> {
     let key = mks_logic::model::id::Key {
         keyspace: KeyspaceId(3),

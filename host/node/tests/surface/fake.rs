@@ -299,8 +299,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Fakes the statistics of an anti-entropy run that finishes at once. Two comparisons find no difference, and one
-/// repairs records (two if no partition is given).
+/// Simulates an anti-entropy run that finishes at once. The statistics gain two replica comparisons without
+/// differences. They also gain one comparison with repairs, or two if the request covers all partitions.
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };
@@ -309,8 +309,8 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView
     let _ = started.send(SyncStats { demanded: 2, ..before });
 }
 
-/// Fakes a scrub that finds one damaged record, in the requested partition or else the last one. The results also list
-/// one fault from before the scrub.
+/// Simulates a scrub that finds one damaged record. The record is in the requested partition, by default the last
+/// partition. The results also list one older disk fault.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
     let fault = |partition, key, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
@@ -406,8 +406,8 @@ impl FakeEventLoop {
     }
 }
 
-/// The context that the fake node returns in a causal keyspace: the dots up to the counter `upto`. A key that starts
-/// with "wide" gets 2,000 non-adjacent dots, which take several KiB.
+/// Builds the causal context that the fake node returns for a key in a causal keyspace. `upto` is the highest write
+/// counter in the context. Keys with the prefix "wide" get a context of several KiB instead, with 2,000 separate dots.
 pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     let dot = |counter| Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
     if key.partition_key.starts_with(b"wide") {

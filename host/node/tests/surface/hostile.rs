@@ -269,7 +269,8 @@ async fn large_messages_that_are_refused_do_not_end_the_connection() {
     assert_eq!(sender.send_request(request).await.unwrap().headers().get(Status::GRPC_STATUS), None);
 }
 
-/// Connects with a 16 KiB flow-control window, so the node can send little of a response that the client does not read.
+/// Connects an HTTP/2 client that simulates a slow reader. Its flow-control window lets the node send only 16 KiB of
+/// unread data per response.
 async fn slow_client(node: &FakeNode) -> http2::SendRequest<Body> {
     let stream = TcpStream::connect(node.grpc).await.unwrap();
     let mut protocol = http2::Builder::new(TokioExecutor::new());

@@ -246,7 +246,8 @@ async fn a_page_of_another_site_can_not_write() {
     assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", "sec-fetch-site: none\r\n", b"").await.status, 200);
 }
 
-/// Over plain HTTP, browsers send no `Sec-Fetch-Site` header, so `Origin` is the only evidence.
+/// The node must detect cross-site requests from the `Origin` header alone. Browsers omit the `Sec-Fetch-Site` header
+/// over plain HTTP.
 #[tokio::test]
 async fn the_origin_of_a_page_decides_whether_it_can_write() {
     let origins = Arc::new(vec!["https://kv.example.org".to_owned()]);

@@ -217,7 +217,8 @@ async fn http_carries_a_session_token_in_a_header_also_for_absent_keys() {
     node.stopped().await;
 }
 
-/// The test gets the accepted parameters from the error for an unknown parameter, which lists them.
+/// The test sends an unknown query parameter to each route. The node's error message then lists the parameters that the
+/// route accepts.
 #[tokio::test]
 async fn the_openapi_description_has_exactly_the_parameters_that_the_node_takes() {
     let node = FakeNode::start().await;

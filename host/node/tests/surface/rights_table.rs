@@ -14,8 +14,9 @@ use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-/// The clients that may call each method, by initial: Stranger (no credential), Reader, Writer, Operator, Admin. A dash
-/// means that the client is rejected.
+/// The access matrix: which test clients may call which methods. Each letter is an allowed client: S is a stranger
+/// without credentials, R a reader, W a writer, O an operator, A an admin. A dash replaces the letter of a rejected
+/// client.
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
@@ -71,7 +72,8 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // Send a `GetRequest` to all remaining methods. Their own request types also have the key as the first field.
+        // A `GetRequest` works for all other gRPC methods, because each of their request types also has the key in
+        // field 1.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };

@@ -140,8 +140,8 @@ async fn malformed_operations_are_answered_in_line() {
     assert_eq!(node.seen().len(), 1);
 }
 
-/// The client exceeds the session's limit on operations in flight, in one message and in many. The node must never run
-/// more operations at once than the limit allows.
+/// A session limits the number of operations in flight, and the node must enforce that limit. The client sends too many
+/// operations, both in one large message and in many small messages.
 #[tokio::test]
 async fn a_session_reads_no_further_than_its_window() {
     let node = FakeNode::start().await;

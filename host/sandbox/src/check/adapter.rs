@@ -12,7 +12,8 @@ const LONG_BYTES: usize = 1 << 20;
 const LONG_EACH: u64 = 64;
 /// The base-2 logarithm of the maximum size of an ordinary test value.
 const SIZE_BITS_MAX: u64 = 16;
-/// The check for leaked secrets skips secrets below this length, which could occur in an adapter's output by chance.
+/// The minimum length of a secret that the leak check searches for. A shorter secret could appear in an adapter's
+/// output by chance.
 const SECRET_BYTES_MIN: usize = 8;
 /// The number of values in a benchmark batch, and the size of each value.
 const BATCH: usize = 64;

@@ -1,8 +1,10 @@
 //! Estimates the expanded size of a component, to reject expansion bombs (as in the "billion laughs" attack).
 //!
-//! The compiler processes a nested component again for each of its instances, and inlines types and instances at each
-//! use. So a few hundred bytes can expand to more than a machine's memory. This module performs the same traversal
-//! first, but only counts, and stops when a limit is exceeded.
+//! The compiler processes a nested component once per instance. It also inlines types and instances at each use. So a
+//! file of a few hundred bytes can exhaust the machine's memory.
+//!
+//! This module traverses the component before the compiler does, and only counts what the compiler would create. The
+//! traversal stops when a count exceeds its limit.
 
 use anyhow::{Context as _, Error, Result, anyhow, bail, ensure};
 use std::collections::BTreeMap;
@@ -16,11 +18,11 @@ use wasmparser::{
 /// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
 /// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// The cost of one instance of a nested component, counted against [`PARTS_MAX`]. That limit thus allows about 1,000
-/// instances.
+/// Each instance of a nested component adds this amount to the estimated size of a plugin. The size limit [`PARTS_MAX`]
+/// thus allows about 1,000 instances.
 const INSTANCE_PARTS: u64 = 200;
-/// The maximum number of nested modules and components, at any depth. For each one, the compiler keeps a list of all
-/// earlier modules and components.
+/// The maximum number of modules and components nested in a plugin, at any depth. The compiler's memory use grows
+/// quadratically with this number: for each of them, it lists all earlier ones.
 const NESTED_MAX: usize = 1_000;
 /// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
 const DEPTH_MAX: usize = 100;
@@ -43,8 +45,8 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Returns an upper bound on the nesting depth of a type section, by counting the byte pairs that start a nested type.
-/// The count may be too high, because unrelated bytes can form such a pair.
+/// Estimates how deeply the types in a WebAssembly type section are nested, without parsing the section. Counts every
+/// occurrence of the two bytes that open a nested type. The estimate can be too high, but never too low.
 fn declared_depth(types: Option<&[u8]>) -> usize {
     types.unwrap_or_default().windows(2).filter(|pair| matches!(pair, [0x01, 0x41 | 0x42])).count()
 }
@@ -69,7 +71,7 @@ fn check_parts(parts: u64) -> Result<()> {
 /// A type, a function or an instance.
 #[derive(Clone)]
 struct Item<'a> {
-    /// The number of types, functions and instances in this item after the compiler has inlined everything.
+    /// The expanded size of this item: the number of types, functions and instances in it, after inlining.
     parts: u64,
     /// The nesting depth of the item.
     depth: usize,
@@ -78,7 +80,8 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Creates a composite item from `members`. A member that is `None` adds one to the item's size, and no depth.
+    /// Creates an item that contains `members`, such as a record with its fields. `None` stands for a member without a
+    /// type, which has size 1 and depth 0.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -106,8 +109,8 @@ struct Scope<'a> {
     exports: BTreeMap<&'a str, Item<'a>>,
 }
 
-/// Traverses a component as the compiler does, and counts parts. A component may be instantiated only where it is
-/// defined, so the enclosing scopes are always its lexical scopes.
+/// Estimates a component's expanded size by traversing the component as the compiler does. Plugins may instantiate a
+/// nested component only where it is defined. So a simple stack can track the enclosing scopes.
 #[derive(Default)]
 struct Expansion<'a> {
     scope: Scope<'a>,
@@ -116,8 +119,8 @@ struct Expansion<'a> {
 }
 
 impl<'a> Expansion<'a> {
-    /// Simulates the instantiation of a component. `given` holds the items supplied for its imports, and is empty for
-    /// the outermost component.
+    /// Adds the cost of instantiating a component to the size estimate. `given` holds the values of the component's
+    /// imports. It is empty for the outermost component.
     ///
     /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
     fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
@@ -131,8 +134,8 @@ impl<'a> Expansion<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // Count each KiB of the core module, because the compiler scans the module again for each instance
-                    // of the enclosing component.
+                    // Add one to the size estimate per KiB of the core module. The compiler rescans the module each
+                    // time the enclosing component is instantiated.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -199,8 +202,8 @@ impl<'a> Expansion<'a> {
         Ok(())
     }
 
-    /// Ends the scope of the current component or instance type. Returns an instance that has the exports of that
-    /// scope.
+    /// Finishes the traversal of a component or instance type, and returns to the enclosing scope. Returns the
+    /// collected exports as an instance.
     fn close(&mut self) -> Result<Item<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
         Item::instance(std::mem::replace(&mut self.scope, outer).exports)
@@ -238,12 +241,12 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // Importing a core module is forbidden, but a later check reports the import with a better message. Give
-            // the module the maximum cost, so that instantiating the module exceeds the size limit.
+            // Plugins must not import a core module. The import check rejects that later, with a clearer message. Here,
+            // assume the maximum size for the unknown module, so that any attempt to instantiate it fails.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // Use the size of the item supplied for the import. That item may be larger than the import's declared type.
+        // Prefer the actual argument of this import to its declared type, because the argument may be larger.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -378,8 +381,8 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// The error for a component that passes a module, component or value to another scope. The size estimate can't track
-/// instantiations across scopes, and no toolchain produces such plugins.
+/// Builds the error for a plugin that passes a module, component or value between its nested components. The size
+/// estimate can't follow such items, so the plugin is rejected. No toolchain produces such plugins.
 fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }
@@ -484,7 +487,8 @@ mod tests {
     fn deep_nesting_is_rejected_before_the_parser_recurses() {
         let instances = |i, one| format!(r#"(instance $i{i} (export "a" (instance $i{one})))"#);
         assert_refused(&chain(150, "(instance $i0)", instances), "make it flatter");
-        // The text parser can't nest this deeply, so the next cases are binary. First, nested instance types:
+        // Two more cases are written as binary WebAssembly, because the text parser can't nest deeply enough. The first
+        // case nests 5,000 instance types.
         let types = [&[1_u8][..], &[0x42, 1, 1].repeat(5_000), &[0x42, 0]].concat();
         let types = [HEADER, &section(7, &types)].concat();
         // The second case nests 150 components. Each component instantiates the component inside it.
@@ -504,7 +508,8 @@ mod tests {
 
     #[test]
     fn a_component_that_stubs_out_system_imports_is_accepted() {
-        // Like a JavaScript plugin, this component satisfies its system imports with stubs from a nested component.
+        // This component mimics a JavaScript plugin. A nested component provides stubs for the system interfaces, so
+        // the host need not provide them.
         let text = r#"(component
             (component $system
                 (core module $m (func (export "f")))

@@ -69,7 +69,8 @@ fn small(engine: Engine, directory: &Path) -> Options {
     }
 }
 
-/// Live data fills more than half of the disk, so the disk fills up before the usual compaction threshold is reached.
+/// The engine must reclaim overwritten data when the disk is full. In this test, live data takes more than half of the
+/// disk. So the disk is full before there is enough garbage to trigger a normal compaction.
 #[test]
 fn a_disk_full_of_overwritten_data_accepts_writes_again() {
     const KEYS: u64 = 35;

@@ -8,9 +8,11 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// Tombstone GC may lag by this many periodic epochs without a warning. A member reports that an epoch's writes and
-/// hints are finished two epochs later, or up to four epochs later after a restart. Epochs that configuration changes
-/// start are not counted, because many of them can begin within seconds.
+/// The node warns if tombstone GC lags by more than this many epochs.
+///
+/// Some lag is normal. A member needs two epochs to report an epoch's writes and hints as finished, or up to four after
+/// a restart. Only epochs that the timer starts are counted. Configuration changes can start many epochs within
+/// seconds.
 const LAG_USUAL: u64 = 8;
 
 /// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
@@ -40,7 +42,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // It is normal for tombstone GC to lag by two epochs. A member needs that long to report that an epoch's writes and
+    // A lag of two epochs is normal for tombstone GC. A member needs two epochs to report that its earlier writes and
     // hints are finished.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
@@ -88,7 +90,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node can't yet report to tombstone GC that it has finished an epoch's writes and hints.
+/// Explains why this node holds up tombstone GC. GC waits for each node to report an epoch's writes and hints as
+/// finished.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

@@ -9,18 +9,19 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The most keyspaces that one warning lists.
 const NAMED_MAX: usize = 3;
 
-/// A node that is not ready gets no warning about unreachable nodes. It may not have connected to them yet, and it
-/// already has a warning for not being ready.
+/// Returns the warnings about lost quorums. Unreachable nodes are reported only once this node is ready. Before that,
+/// this node may still be connecting to its peers, and another warning covers that state.
 pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
     let reached: BTreeSet<_> = peers.map(|peer| peer.node).chain([handle.node]).collect();
     let log = handle.epoch_log.status();
-    // A Raft leader stays leader after it has lost its majority, so count the reachable voters too.
+    // Check that this node reaches a majority of the Raft voters. A leader keeps its role even after losing the
+    // majority.
     let is_alone =
         is_ready && log.voters.iter().filter(|voter| reached.contains(voter)).count() * 2 <= log.voters.len();
-    // Do not warn about a missing Raft leader before this node has read its epoch log, because the voters are unknown
-    // until then.
+    // Warn about a missing Raft leader only after this node has loaded its Raft log. Until then, the voters are
+    // unknown.
     let no_leader = state.cluster != 0 && log.leader.is_none_or(|leader| leader == handle.node && is_alone);
     let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
                 voters is up. Requests for data need no leader";

@@ -8,8 +8,8 @@ use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::replica::moves::{MoveError, Phase, Way};
 use std::collections::BTreeMap;
 
-/// The maximum number of warnings about stuck partition transfers. Further transfers are usually stuck for the same
-/// reason.
+/// The maximum number of warnings about stuck partition transfers. A few are enough, because stuck transfers usually
+/// share one cause.
 const STUCK_SHOWN_MAX: usize = 3;
 
 /// Describes the changes in progress and what they wait for. Empty if all requested changes are complete.
