@@ -39,7 +39,8 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
     if rest.context.len() > CONTEXT_BYTES_MAX {
         rest.context.clear();
     }
-    // Base64 turns three bytes of details into four header bytes. Eight bytes are reserved for length prefixes.
+    // The error details travel in a base64 header, so four free header bytes hold three bytes of text. Protobuf's
+    // length prefixes need up to eight of the resulting bytes.
     let free_bytes = STATUS_BYTES_MAX.saturating_sub(header_bytes(&message, &encode(&message, &rest)));
     rest.message = shortened(&detail.message, (free_bytes / 4 * 3).saturating_sub(8));
     Status::with_details(Code::from_i32(code), message.clone(), encode(&message, &rest).into())

@@ -77,8 +77,8 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// Returns the number of partition replicas that move from the ring `old` to the ring `new`, divided by the minimum.
-/// The minimum is the fewest moves that give each node its replica count in `new`.
+/// Measures how much data moves when the ring changes from `old` to `new`. Returns the ratio of moved replicas to
+/// necessary moves, so 1.0 is optimal. A node needs one move for each replica by which its share grows.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));

@@ -56,7 +56,7 @@ fn draw_change(rng: &mut Rng) -> AccessChange {
 }
 
 impl World {
-    /// Proposes random changes of users, roles and tokens. Some come from users who lack the right to make them.
+    /// Proposes random changes to users, roles and tokens. Some changes have an author who is not allowed to make them.
     pub(crate) fn administer(&mut self, number: u64) {
         let mut rng = Rng::new(number, part::ACCESS);
         for _ in 0..CHANGES {

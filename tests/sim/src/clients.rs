@@ -45,8 +45,8 @@ pub struct PendingRequest {
 }
 
 impl PendingRequest {
-    /// Splits a reply into one reply per key, each with the position of its operation in the recorded history. Omits
-    /// the keys that a paginated range read has not reached yet.
+    /// Splits a reply into one reply per key. Pairs each reply with the index of the key's operation in the recorded
+    /// history. For a range read, omits the keys that later pages will cover.
     #[must_use]
     pub fn answers(&self, reply: &Reply, sim: &SimState) -> Vec<(usize, Reply)> {
         match &self.request.operation {
@@ -134,9 +134,9 @@ impl Clients {
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
-        // Except for CRDT operations, a retry goes only to the node that coordinated the first attempt and so knows the
-        // request id. In a causal keyspace, that node must not have restarted, or the retry would create a second
-        // sibling.
+        // Send a retry to the coordinator of the first attempt, because only that node knows the request id. CRDT
+        // operations are exempt. In a causal keyspace, the coordinator must not have restarted since. A restarted
+        // coordinator would store the retry as a second sibling.
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
@@ -184,7 +184,8 @@ impl Clients {
         listing.map_or(request.clone(), |listing| Request { operation: Operation::List(listing), ..request })
     }
 
-    /// Picks the R or W of a request. 10 % of requests set one explicitly, never below the keyspace's default.
+    /// Picks a request's read or write quorum. 90 % of requests use the keyspace's default and get `None`. The other
+    /// requests get a quorum between the default and N.
     fn quorum(&mut self, plan: &Plan, writes: bool) -> Option<u8> {
         let (n, r, w) = plan.quorums;
         let least = if writes { w } else { r };
@@ -222,8 +223,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates })
     }
 
-    /// Returns the values and the causal context that the simulator last saw for a key in its own requests, which
-    /// verify the cluster. `at` is the index of the key.
+    /// The simulator sends requests of its own to verify the cluster. Returns the values and the causal context that
+    /// these requests last saw for the key with index `at`.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -283,8 +284,8 @@ impl Clients {
         Some(pending)
     }
 
-    /// Drops the pending requests of a crashed node, and returns their clients. The clients retry 80 % of the data type
-    /// operations.
+    /// Drops the pending requests of a crashed node, and returns the clients that sent them. A dropped CRDT operation
+    /// has an 80 % chance of being retried.
     pub fn on_crash(&mut self, node: NodeId) -> Vec<usize> {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
         let lost: Vec<PendingRequest> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
@@ -346,8 +347,8 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // If hints counted towards W, record the write as unacknowledged. Quorum reads may miss the write until the
-        // hints are delivered, and no quorum ordered its timestamp relative to other writes.
+        // Record a sloppy write as unacknowledged if it needed hints to reach W. Quorum reads may miss such a write
+        // until the hints are delivered. Also, only clocks order such a write relative to other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -358,9 +359,11 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
     }
 }
 
-/// Whether this node deduplicates a retry of the request. Only the owner that coordinated a write knows its request id,
-/// and a non-owner may forward a retry to a different owner. Batches are excluded, because a restarted owner would
-/// write their acknowledged items again.
+/// Whether `machine` would recognize a retry of `request` as a duplicate.
+///
+/// For a put or delete, the machine must own the key. Only the coordinating owner knows the request id, and a non-owner
+/// may forward the retry to another owner. Returns false for batches: a restarted owner would write the acknowledged
+/// items again.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
@@ -405,8 +408,8 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // Range reads, scans and watches name no single key. `lists::parts` finds the keys that a range read or scan
-        // covers.
+        // Range reads, scans and watches do not list their keys, so return none. `lists::parts` computes the keys of a
+        // range read or scan.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
     }
 }

@@ -55,8 +55,8 @@ impl World {
         Clocks { wall_ms: if blind { own } else { clocks.wall_ms }, ..clocks }
     }
 
-    /// Sets the clocks of some machines ahead, starting with `first`, and schedules their corrections. In half of the
-    /// cases, all processes restart at the time of the corrections.
+    /// Sets the wall clocks of one or more machines ahead, starting with the machine `first`. Schedules the correction
+    /// of the clocks for `lasts` microseconds later. With a chance of 50 %, all nodes also restart then.
     pub(crate) fn set_ahead(&mut self, first: NodeId, lasts: u64, number: u64) {
         let machines = self.sim.plan.machines();
         let count = [1, 1, machines / 2 + 1, machines][number as usize % 4];

@@ -21,8 +21,8 @@ pub enum DiskFault {
     Writes(StoreError),
     /// Writes and point reads fail with this error.
     ReadsAndWrites(StoreError),
-    /// The next fsync fails, and the store stops until it is reopened. With `true`, the batch is applied despite the
-    /// error.
+    /// The next fsync fails, and the store stops until it is reopened. The flag is true if the failed writes still take
+    /// effect.
     Fsync(bool),
 }
 

@@ -19,8 +19,7 @@ use mks_logic::protocol::request::Request;
 /// Share of runs with a temporary keyspace.
 const DROPS_PERCENT: u64 = 12;
 pub(crate) const NAME: &str = "trial";
-/// Writes to the temporary keyspace have request numbers (tickets) from this value up, which sets them apart from the
-/// workload's requests.
+/// The first request number (ticket) for writes to the temporary keyspace. The main workload uses lower numbers.
 const TICKETS: u64 = 1 << 62;
 /// The number of keys in the temporary keyspace.
 const KEYS: u64 = 12;
@@ -47,8 +46,8 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Use the newest keyspace id only if it belongs to a temporary keyspace, live or dropped. Before the first
-        // temporary keyspace is created, the newest id belongs to the main workload.
+        // Pick the keyspace id for late writes: that of the newest temporary keyspace, even if it was dropped. Until a
+        // temporary keyspace exists, the newest id is that of the main keyspace, and must not be used.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -57,8 +56,8 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // Each node looks up the keyspace name in its own cluster state. If the name is gone, use the dropped
-            // keyspace's id, like a request that began before the drop.
+            // Look up the keyspace by name in the receiving node's cluster state. If the node does not know the name,
+            // use the dropped keyspace's id. This simulates a request that began before the drop.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());
@@ -103,7 +102,8 @@ impl World {
         Entry::CreateKeyspace { keyspace }
     }
 
-    /// For [`Mutation::NameFreedEarly`]: reports that all members have applied a drop, whether they have or not.
+    /// Injects the bug [`Mutation::NameFreedEarly`]: confirms a keyspace drop for every member, even for members that
+    /// have not applied the drop.
     pub(crate) fn free_name_early(&mut self) {
         let held = self.sim.log.state.held_names.get(NAME);
         let Some(held) = held.filter(|_| self.sim.plan.mutation == Some(Mutation::NameFreedEarly)).cloned() else {

@@ -62,7 +62,8 @@ faults! {
     LogLag, "log-lag";
     /// The cluster's epoch (configuration number) advances at an unexpected time.
     Epoch, "epoch";
-    /// A node's conflict resolver plugin traps, exceeds its execution budget or returns invalid results for a while.
+    /// For a while, a node's conflict resolver plugin fails: it traps, exceeds its execution budget, or returns invalid
+    /// results.
     Resolver, "resolver";
     /// Nodes join, leave, are declared dead, are replaced, or change their weight or zone.
     Members, "members";
@@ -91,8 +92,9 @@ faults! {
 }
 
 impl Fault {
-    /// The fault classes that are newer than the first regression seeds. [`crate::plan`] skips these classes in some
-    /// random choices, because an extra random number would change what the regression seeds simulate.
+    /// The fault classes that were added after the first regression tests. A regression test replays a fixed random
+    /// seed, and one extra random draw would change the simulated run. [`crate::plan`] therefore skips these classes in
+    /// some random choices.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,
@@ -105,8 +107,8 @@ impl Fault {
         Self::Access,
     ];
 
-    /// Whether a separate random number generator decides if this fault class is enabled. The decision then does not
-    /// change the other parameters that a seed produces.
+    /// Whether this fault class is enabled by its own random number generator. A separate generator leaves the other
+    /// random parameters of a simulation run unchanged.
     #[must_use]
     pub const fn has_own_rng(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)

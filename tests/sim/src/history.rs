@@ -23,8 +23,8 @@ pub struct Event {
     pub action: Action,
     /// When the client first sent the request, before any retry.
     pub began: TimeUs,
-    /// When the client received a success reply that it can rely on. `None` if no such reply arrived: a write may then
-    /// take effect at any later time, or never.
+    /// The time at which the client received a binding success reply, or `None` if it received none. A write without
+    /// such a reply may take effect at any later time, or never.
     pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub observed: Observed,

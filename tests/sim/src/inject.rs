@@ -59,7 +59,8 @@ impl World {
         let number = rng.draw();
         let load_us = self.sim.plan.load_us;
         let pause = match (fault, self.sim.plan.workload) {
-            // Space out changes of members or replication factor, so that tombstone GC can make progress between them.
+            // Leave long pauses between changes of the membership or of the replication factor. Tombstone GC needs
+            // these pauses to make progress.
             (Fault::Members | Fault::Copies, Workload::Tombstones) => load_us / 10 + number % (load_us / 3),
             (Fault::Releases, _) => load_us / 30 + number % (load_us / 15),
             (Fault::Members | Fault::Copies, _) => load_us / 40 + number % (load_us / 10),
@@ -116,8 +117,8 @@ impl World {
                 self.schedule(lasts, Event::FaultEnd(FaultEnd::DiskSlow(a)));
             }
             Fault::DiskSync => self.machine(a).disk.fault(DiskFault::Fsync(number.is_multiple_of(2))),
-            // Corrupt one record at a time, and wait until anti-entropy has checked the restored record. Otherwise all
-            // W copies of an acknowledged write could be destroyed.
+            // Corrupt only one record at a time, or all W copies of an acknowledged write could be destroyed. Wait
+            // until the previous corrupt record is restored, and anti-entropy has checked it.
             Fault::BitFlip if self.sim.present().any(|machine| !machine.disk.is_intact()) => {}
             Fault::BitFlip => drop(self.machine(a).disk.flip(number)),
             Fault::Jump => {
@@ -145,8 +146,7 @@ impl World {
             Fault::Restart => self.restart_all(lasts / 2),
             Fault::Drop => self.churn_keyspace(number),
             Fault::Access => self.administer(number),
-            // Packet loss, clock skew, clock drift and late writes last for the whole run, so there is nothing to start
-            // here.
+            // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
         }
     }
@@ -182,8 +182,8 @@ impl World {
         }
     }
 
-    /// Randomly changes a keyspace's N (with majority quorums), or only its R and W. N stays above 1 in runs in which a
-    /// disk can lose data.
+    /// Randomly changes a keyspace's replication settings. Either N changes and R and W become majorities, or only R
+    /// and W change. N stays at least 2 if a disk can lose data in this run.
     fn change_replication(&mut self, number: u64) {
         let (state, faults) = (&self.sim.log.state, self.sim.plan.faults);
         let which = if self.sim.plan.neighbour && number >> 50 & 1 == 1 { NEIGHBOUR } else { KEYSPACE };
@@ -205,8 +205,9 @@ impl World {
         self.propose(Entry::AlterKeyspace { keyspace });
     }
 
-    /// Returns a request that declares a member dead, so that the member's data counts as lost. A run declares at most
-    /// one member dead, and none if it also corrupts disks. Otherwise all W copies of a write could be lost.
+    /// Returns a request that declares the member `gone` dead. The data of a dead member counts as lost. At least one
+    /// of a write's W copies must survive, so a run declares at most one member dead. A run with disk corruption
+    /// declares no member dead.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
         let faults = self.sim.plan.faults;
         let node = gone.filter(|_| !self.sim.node_lost && !faults.has(Fault::BitFlip))?;

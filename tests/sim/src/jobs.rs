@@ -163,14 +163,14 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a disk job that belongs to the move of a partition to other nodes. In runs with tombstone GC or two
-    /// keyspaces, the deletion of the old copy is often delayed.
+    /// Runs a disk job of a partition move. Often delays the job if it deletes the old owner's copy of the partition.
+    /// Only runs that test tombstone GC or have two keyspaces get this delay.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // The injected bug `RidEarly` reports a moved partition as deleted too early. With that bug, delay the real
-            // deletion longer, so that the invariants can detect the false report.
+            // With the injected bug `RidEarly`, a node reports a moved partition as deleted while still storing it.
+            // Delay the real deletion longer in that case, so that the invariants can detect the false report.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));

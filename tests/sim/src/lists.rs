@@ -77,8 +77,8 @@ pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Action)> {
     keys.iter().enumerate().filter(within).map(|(at, _)| (at, Action::Read(Vec::new()))).collect()
 }
 
-/// Splits one page of range or scan results into a reply per covered key, each with the position of its read in the
-/// recorded history.
+/// Splits one page of a range read or scan into one reply for each key that the page covers. Pairs each reply with the
+/// index of the key's read in the recorded history.
 pub(crate) fn answers(
     pending: &PendingRequest,
     listing: &Listing,
@@ -100,8 +100,8 @@ pub(crate) fn answers(
         let answer = if sim.plan.workload.is_typed() {
             Answer::Viewed { answer: versions.first().and_then(|version| version.value.clone()) }
         } else {
-            // A range read returns no causal context for absent keys, so the next write of such a key needs a get
-            // first.
+            // A range read returns no causal context for an absent key. The client must therefore read such a key with
+            // a get before writing it.
             let context = shown.filter(|_| causal).and_then(|found| found.context.clone());
             Answer::Found { versions, context, latest: Hlc::ZERO }
         };
@@ -148,9 +148,10 @@ impl World {
         }
     }
 
-    /// Intercepts the messages of range reads, scans and watches. Drops them if the receiver's release is too old to
-    /// decode them. With the injected bug [`Mutation::ScanOldOwner`], answers a forwarded scan from the sender's own
-    /// disk. Returns true if the message must not be delivered.
+    /// Intercepts the messages of range reads, scans and watches. Returns true if the message must not be delivered.
+    ///
+    /// A message is dropped if the receiver's release is too old to decode it. With the injected bug
+    /// [`Mutation::ScanOldOwner`], the sender answers a scan from its own disk instead of forwarding the scan.
     pub(crate) fn intercept_list(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
             Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),
@@ -164,8 +165,8 @@ impl World {
             return false;
         };
         let Operation::List(listing) = &request.operation else { return false };
-        // Injected bug: instead of forwarding the scan, the node reads its own disk, which may hold stale data of a
-        // partition that it once owned.
+        // Injected bug: the node answers the scan from its own disk instead of forwarding the scan. If the node once
+        // owned the partition, the disk may still hold stale records.
         let machine = self.sim.machine(from);
         let policy = machine.state.keyspaces[&listing.span.keyspace].policy();
         let mut op = ListOp::new(listing.clone(), vec![from], (1, Spread::default()), policy).within(1 << 20, 1_000);

@@ -164,7 +164,8 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
         state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
     }
-    // Try to start a shadow (trial) plugin. Some kinds of keyspace reject one, so ignore the error.
+    // Start a shadow plugin, which runs beside the real plugin for comparison. Ignore the error, because some kinds of
+    // keyspace allow no shadow plugin.
     let _ = state.apply(&shadow(true));
     if !plan.faults.has(Fault::Releases) {
         let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
@@ -173,8 +174,8 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     Arc::new(state)
 }
 
-/// Returns the progress of membership changes: (number of changes, whether a change is active, whether that change is
-/// closing).
+/// Returns the progress of membership changes, as (number of changes, a change is active, the active change is in its
+/// final phase).
 fn step(state: &State) -> (u64, bool, bool) {
     let closing = state.change.as_ref().is_some_and(|change| change.closing.is_some());
     (state.changes, state.change.is_some(), closing)
@@ -186,8 +187,8 @@ impl World {
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
-    /// With a chance of 60 %, makes a random set of nodes lag behind the cluster's metadata log. Called when a
-    /// membership change or the move of a partition enters its next phase.
+    /// Called when a membership change or a partition move enters its next phase. With a chance of 60 %, delays the
+    /// delivery of the cluster's metadata log to a random set of nodes.
     fn lag_random_nodes(&mut self) {
         if self.sim.phase != Phase::Safety {
             return;
@@ -205,7 +206,8 @@ impl World {
         }
     }
 
-    /// Schedules a proposal of the Raft leader after a random delay, if a change of members or replicas is waiting.
+    /// If a change of membership or replication is waiting, schedules the Raft leader to start that change after a
+    /// random delay.
     fn schedule_lead(&mut self) {
         let state = &self.sim.log.state;
         if !self.sim.log.lead_scheduled && state.has_due() {
@@ -328,8 +330,8 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // The node is fenced because a join entry from before its last restart was committed late. Restart the
-            // node.
+            // Restart the node, because the cluster has fenced it (locked its process out). The cause is a late commit:
+            // the node proposed a join before its last restart, and the log committed that join only afterwards.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

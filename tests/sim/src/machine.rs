@@ -47,9 +47,9 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// The earlier cluster states of this node, which a power cut may restore. Each entry is (the disk's fsync count
-    /// when the state was replaced, the state, its log position). A power cut restores the oldest state that was
-    /// replaced since the last fsync.
+    /// Earlier cluster states of this node, kept to simulate a power cut. A power cut restores the state that was
+    /// current at the last fsync. Each entry is (fsync count, state, log position). The count is the disk's number of
+    /// fsyncs at the time when the state was replaced.
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,

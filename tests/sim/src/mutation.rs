@@ -43,8 +43,8 @@ mutations! {
     RefusalAsAck, "refusal-as-ack";
     /// Bug: replicas treat client writes like repairs, so they never refuse a stale timestamp.
     NoFreshMark, "no-fresh-mark";
-    /// Bug: writes lose the flag that marks their timestamp as final. A write that a majority has stored is then
-    /// refused as stale and gets a new timestamp.
+    /// Bug: a write's timestamp is not marked as final after a majority has stored the write. A replica can then refuse
+    /// the write as stale, and the coordinator assigns a new timestamp.
     OrderForgotten, "order-forgotten";
     /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
@@ -94,12 +94,13 @@ mutations! {
     UnionQuorum, "union-quorum";
     /// Bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// Bug: a new replica completes the transfer of a partition from an old replica that does not yet know of the move.
+    /// Bug: a new replica finishes fetching a moved partition too early. The old replica that serves the data does not
+    /// know of the move yet.
     DeadSession, "dead-session";
     /// Bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
-    /// Bug: a CRDT operation overwrites the state on the coordinator's disk, and so loses updates that arrived after
-    /// the coordinator's read.
+    /// Bug: a CRDT operation overwrites the state on the coordinator's disk instead of merging with it. Updates that
+    /// arrived since the coordinator read the state are lost.
     ApplyBlind, "apply-blind";
     /// Bug: a CRDT operation uses only the state on the coordinator's disk, and ignores the other replicas.
     ApplyUnread, "apply-unread";
@@ -130,7 +131,7 @@ mutations! {
     ClosedTaken, "closed-taken";
     /// Bug: a node reports that it has deleted the partitions that moved to other nodes, although it still stores them.
     RidEarly, "rid-early";
-    /// Bug: tombstone GC decides what to purge by a tombstone's epoch alone, and ignores its timestamp.
+    /// Bug: tombstone GC selects tombstones to purge by their epoch alone, and ignores their timestamps.
     EpochAlone, "epoch-alone";
     /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
     CopiesAtOnce, "copies-at-once";
@@ -160,7 +161,7 @@ mutations! {
     ScanOldOwner, "scan-old-owner";
     /// Bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// Bug: a watch resumes from too late an epoch, and so misses changes that the client has not received.
+    /// Bug: a resumed watch starts at a later epoch than it should, so the client misses changes.
     SinceEarly, "since-early";
     /// Bug: a watching client is not told to reload its keys after tombstones that it has not seen were purged.
     PurgedUnseen, "purged-unseen";
@@ -177,8 +178,8 @@ mutations! {
 }
 
 impl SimState {
-    /// The replication factor of each keyspace, by which a node groups its anti-entropy hashes. An injected bug may
-    /// return outdated factors.
+    /// Returns the replication factor of each keyspace. A node keeps separate anti-entropy hashes for each factor. With
+    /// an injected bug, returns the initial factors instead of the current ones.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
@@ -205,8 +206,8 @@ impl World {
         }
     }
 
-    /// For [`Mutation::NothingSubtracted`]: returns the version metadata of the records that a group commit is about to
-    /// change.
+    /// Prepares the injected bug [`Mutation::NothingSubtracted`]. Returns the version metadata of each record that the
+    /// writes in `group` are about to change.
     pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
         if self.sim.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
@@ -216,8 +217,8 @@ impl World {
         keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
-    /// For [`Mutation::NothingSubtracted`]: adds the versions that a group commit overwrote back to the anti-entropy
-    /// hashes.
+    /// Injects the bug [`Mutation::NothingSubtracted`]. A commit removes overwritten versions from the anti-entropy
+    /// hashes, and this function adds these versions back.
     pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
         if before.is_empty() {
             return;
@@ -266,8 +267,8 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // A node detects a repeated CRDT operation by the stored operation id (receipt). The injected bugs that repeat
-        // operations must therefore drop the receipt.
+        // Some injected bugs apply a CRDT operation twice. These bugs must drop the operation's id (receipt), or the
+        // node would recognize the duplicate.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -276,8 +277,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // Mark the duplicate write as a repair. The duplicate has the timestamp of the original write, so a
-                // replica would refuse it as a stale client write.
+                // Mark the duplicate write as a repair. A replica would refuse a client write as stale, because the
+                // duplicate has the same timestamp as the original.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -293,8 +294,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // The disk job of a retry does not contain the CRDT operation, so repeat the last operation that this
-                // node ran.
+                // The injected bug applies a retried CRDT operation again. The retry's disk job lacks the operation, so
+                // use the last operation that this node ran.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

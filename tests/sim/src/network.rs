@@ -23,11 +23,12 @@ use mks_logic::protocol::message::{Message, WriteOutcome};
 /// The reconnect interval is the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
 
-/// With [`Fault::Late`], the share of write messages that break their connection and then arrive late.
+/// The percentage of write messages that the fault [`Fault::Late`] affects. The connection breaks, and the message
+/// arrives late.
 const LATE_PERCENT: u64 = 2;
 
-/// In tombstone GC runs with [`Fault::Kill`], the chance that a coordinator crashes just after sending a client's write
-/// to a replica.
+/// The chance that a coordinator crashes just after sending a client's write to a replica. Applies only to runs that
+/// test tombstone GC and enable [`Fault::Kill`].
 const DIES_PERCENT: u64 = 1;
 
 /// What one node sends to another over a simulated connection: a handshake, a heartbeat or a message.
@@ -178,8 +179,8 @@ impl World {
         connected && late(&self.sim, frame) && rng.chance(LATE_PERCENT)
     }
 
-    /// In tombstone GC runs, sometimes crashes a coordinator after it has sent a write to only some replicas. No node
-    /// then has a hint for the replicas that missed the write.
+    /// Sometimes crashes a coordinator that has sent a write to only some replicas. The other replicas miss the write,
+    /// and no node stores a hint for them. Applies only to runs that test tombstone GC.
     fn may_die_at(&mut self, from: NodeId, frame: &Frame) {
         let plan = &self.sim.plan;
         let dies =
@@ -275,8 +276,8 @@ impl World {
         }
     }
 
-    /// If the node `one` is losing a partition, returns a node that is gaining the partition. If `one` is gaining a
-    /// partition, returns a node that is losing the partition. Uses the coordinator's view of the cluster.
+    /// Returns a node on the other side of a partition move from the node `one`. That is a new owner if `one` loses the
+    /// partition, and an old owner if `one` gains it. Uses the cluster state of `coordinator`.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

@@ -21,7 +21,7 @@ const GC_PERCENT: u64 = 8;
 const LATE_HINTS_PERCENT: u64 = 20;
 /// Share of runs in which the replication factor changes.
 const COPIES_PERCENT: u64 = 15;
-/// Among the runs that change the replication factor, the percentage that have a second keyspace.
+/// The chance that a run gets a second keyspace. Applies only to runs that change the replication factor.
 const NEIGHBOUR_PERCENT: u64 = 50;
 /// Share of runs in which the keyspace's plugin is upgraded.
 const UPGRADE_PERCENT: u64 = 15;
@@ -72,8 +72,8 @@ pub struct Plan {
     pub workload: Workload,
     /// Each key is written and deleted about once, and all deletes go through node 1.
     pub delete_once: bool,
-    /// Half of the keys are in a second keyspace with its own replication factor. They share partitions with the other
-    /// keys.
+    /// Whether half of the keys are in a second keyspace, which has its own replication factor. The keys of both
+    /// keyspaces fall into the same partitions.
     pub neighbour: bool,
     /// Clients also send range reads and scans.
     pub lists: bool,
@@ -115,8 +115,8 @@ fn quorums(rng: &mut Rng, nodes: u64) -> (u8, u8, u8) {
     (n as u8, r as u8, w as u8)
 }
 
-/// Picks the workload. Each family of workloads has its own random number generator, so adding a family does not change
-/// the other parameters that a seed produces.
+/// Picks the workload of a simulation run. Each family of workloads has its own random number generator. Adding a
+/// family therefore leaves the run's other random parameters unchanged.
 fn workload(seed: u64, rng: &mut Rng) -> Workload {
     let (plain, mut causal) = (rng.pick(Workload::PLAIN), Rng::new(seed, part::CAUSAL));
     let kind = if causal.chance(35) { causal.pick(Workload::CAUSAL) } else { plain };
@@ -126,8 +126,8 @@ fn workload(seed: u64, rng: &mut Rng) -> Workload {
     if Rng::new(seed, part::JOINED).chance(10) { Workload::Joins } else { kind }
 }
 
-/// Picks the percentage of writes that request a sloppy quorum. Returns 0 for a cluster of three nodes, where usually
-/// every node is a replica and no fallback node can hold a hint.
+/// Picks the percentage of writes that request a sloppy quorum. Returns 0 for a cluster of three nodes. In such a
+/// cluster, all nodes are usually replicas, which leaves no fallback node.
 fn sloppy(seed: u64, nodes: u64) -> u64 {
     let share = Rng::new(seed, part::SLOPPY).pick(&[0, 0, 10, 30, 60, 60]);
     if nodes > 3 { share } else { 0 }
@@ -158,8 +158,8 @@ fn limits(rng: &mut Rng) -> Limits {
     Limits { operations_max, disk_jobs_max, early_messages_max: 3, request_ids_max: 20, ..usual }
 }
 
-/// Picks the default gossip settings for 15 % of seeds. The other seeds get slower gossip, which is cheaper to
-/// simulate.
+/// Picks the gossip settings. 15 % of simulation runs use the defaults. The other runs use slower gossip, which is
+/// cheaper to simulate.
 fn gossip(rng: &mut Rng) -> GossipSettings {
     let slow = GossipSettings {
         probe_period_ms: 1_000,
@@ -179,7 +179,7 @@ impl Plan {
         let mut rng = Rng::new(seed, part::PLAN);
         let nodes = rng.pick(&[3, 3, 3, 4, 5, 5, 6, 7]);
         let mut faults = FaultSet::default();
-        // The chance that each fault class is enabled, so that runs range from no faults to almost all classes at once.
+        // Pick the chance with which each fault class is enabled. Some runs get no faults, and others get almost all.
         let share = rng.pick(&[0, 15, 30, 30, 50, 80]);
         for fault in Fault::ALL.iter().filter(|fault| !fault.has_own_rng()) {
             if rng.chance(share) {
@@ -245,8 +245,8 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes the epoch advance while clients send requests, so that tombstone GC runs under faults. Each epoch lasts
-    /// long enough to reach the nodes. Some runs also switch a node off for days.
+    /// Makes the epoch advance while clients send requests, so that tombstone GC runs under faults. An epoch lasts long
+    /// enough for the nodes to learn of it. Some runs also switch a node off for days.
     fn epochs(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::EPOCHS);
         self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -256,8 +256,9 @@ impl Plan {
         self
     }
 
-    /// Tunes some seeds for tombstone GC. Epochs are short, non-owners coordinate writes, and deleted keys have time to
-    /// be purged. The few faults last for several epochs, so messages often arrive late.
+    /// Turns some simulation runs into tests of tombstone GC. Epochs are short, and non-owners coordinate writes.
+    /// Deleted keys stay unused long enough to be purged. Faults are few but last several epochs, so messages often
+    /// arrive late.
     fn tombstone_gc(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::TOMBSTONE_GC);
         if !rng.chance(GC_PERCENT) {
@@ -271,7 +272,7 @@ impl Plan {
         let ways = some(&[Fault::Members, Fault::Kill, Fault::LogLag], 30).iter().fold(ways, FaultSet::with);
         self.faults = some(&GC_MACHINE_FAULTS, 15).iter().fold(ways, FaultSet::with);
         if self.faults.has(Fault::Members) {
-            // Drop most other faults, or tombstone GC would never make progress between two membership changes.
+            // Disable most other faults. Tombstone GC could otherwise make no progress between membership changes.
             let kills = self.faults.has(Fault::Kill);
             self.faults = FaultSet::default().with(Fault::Members);
             self.faults = if kills { self.faults.with(Fault::Kill) } else { self.faults };
@@ -299,8 +300,9 @@ impl Plan {
         self.late_hints()
     }
 
-    /// Delays hints in some tombstone GC runs. A node is isolated for a few epochs, and receives the writes that it
-    /// missed many epochs later. Meanwhile each key is deleted once, through a node that is one epoch behind.
+    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a few epochs, and its
+    /// hints arrive many epochs later. Meanwhile, each key is deleted once. The coordinator of the deletes is one epoch
+    /// behind.
     fn late_hints(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -317,8 +319,8 @@ impl Plan {
         self
     }
 
-    /// Makes some runs quarantine the keyspace's plugin (stop it on all nodes). This only affects uploaded plugins:
-    /// CRDTs and resolvers that merge values.
+    /// Makes some runs quarantine the keyspace's plugin, which stops the plugin on all nodes. Only uploaded plugins can
+    /// be quarantined. In the simulator, these are the CRDTs and the merging resolvers.
     fn quarantine(mut self) -> Self {
         if Rng::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
@@ -326,8 +328,8 @@ impl Plan {
         self
     }
 
-    /// Enables membership changes in some seeds. Half of these seeds have few other faults, fast clients and a fast
-    /// epoch log. Many reads and writes then overlap each step of a change.
+    /// Enables membership changes in some simulation runs. Half of these runs maximize the requests that overlap each
+    /// step of a change. They use fast clients, a fast metadata log, and few other faults.
     fn members(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::MEMBERS);
         if !rng.chance(40) {
@@ -335,8 +337,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Leave the newer fault classes (`Fault::LATER`) unchanged. Drawing a random number for each of them would
-            // change what the regression seeds simulate.
+            // Skip the newer fault classes (`Fault::LATER`). Regression tests replay fixed random seeds, and extra
+            // random draws would change these runs.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -362,7 +364,7 @@ impl Plan {
         self
     }
 
-    /// Adds a second keyspace to some seeds that change the replication factor. The two keyspaces change independently.
+    /// Adds a second keyspace to some runs that change the replication factor. Each keyspace changes its own factor.
     fn neighbour(mut self) -> Self {
         let plugin_faults = self.faults.has(Fault::Upgrade) || self.faults.has(Fault::Quarantine);
         let fits = self.faults.has(Fault::Copies) && Workload::PLAIN.contains(&self.workload) && !plugin_faults;
@@ -391,8 +393,8 @@ impl Plan {
         self
     }
 
-    /// Makes old owners keep a moved partition for a while in some seeds. A node may then own the partition again while
-    /// it has stale data from before later writes and deletes.
+    /// In some simulation runs, makes an old owner keep its copy of a moved partition for a while. The copy misses
+    /// later writes and deletes. The partition may then move back to a node with stale data.
     fn keeps(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::KEEPS);
         if rng.chance(KEEPS_PERCENT) {
@@ -440,8 +442,8 @@ impl Plan {
         }
     }
 
-    /// A plan of six weeks in which one machine is off for 30 days. Clients send a few requests a day, and background
-    /// work is rare, so the run is cheap.
+    /// Plans a simulation run of six weeks, in which one machine is off for 30 days. The run is cheap, because clients
+    /// send only a few requests a day and background work is rare.
     #[must_use]
     pub fn month(seed: u64) -> Self {
         let (mut rng, hour_ms) = (Rng::new(seed, part::MONTH), 3_600_000);

@@ -63,8 +63,8 @@ impl MockPlugins {
     pub const FAILURES: [Self; 4] = [Self::Trap, Self::Budget, Self::BadIndex, Self::Short];
 }
 
-/// Replays a resolved conflict on a shadow (trial) plugin that fails or disagrees, and asserts that the resulting
-/// comparison report is consistent.
+/// Tests the report that compares a shadow (trial) plugin with the real plugin. Replays a resolved conflict on a mock
+/// shadow plugin that fails or disagrees. Asserts that the report is consistent.
 pub fn run_shadow(trial: &Trial) {
     let how = trial.bytes() % (1 + MockPlugins::FAILURES.len());
     let plugins = MockPlugins::FAILURES.get(how).copied().unwrap_or(MockPlugins::Wrong);
@@ -129,9 +129,11 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Returns whether `data_type` is the shadow (trial) plugin. Returns an error if the CRDT call must fail because of
-    /// an injected fault. Traps and exceeded budgets fail the calls of every plugin. All other modes except `Wrong`
-    /// fail only the shadow plugin, because invalid resolver results do not apply to CRDTs.
+    /// Returns whether `data_type` is the shadow (trial) plugin.
+    ///
+    /// # Errors
+    /// If an injected fault makes the CRDT call fail. The faults `Trap` and `Budget` affect every plugin. The fault
+    /// `Wrong` causes no error. The other faults simulate invalid resolver results, and affect only the shadow plugin.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

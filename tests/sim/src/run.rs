@@ -118,8 +118,8 @@ fn load(world: &mut World) {
 /// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.heal();
-    // Wait for failure detection, reconnects and request deadlines. Clocks that were ahead need no wait, because new
-    // writes get higher timestamps anyway.
+    // Wait until failures are detected, nodes have reconnected, and pending requests have timed out. Do not wait for
+    // time to catch up with clocks that were ahead: new writes get higher timestamps anyway.
     let recovery_ms = DEADLINE_MS + world.sim.plan.gossip.announce_period_ms;
     world.advance((recovery_ms + 500) * MS);
     let moves = world.sim.plan.moves();
@@ -177,7 +177,7 @@ fn liveness(world: &mut World) {
     }
 }
 
-/// How long tombstone GC may take to purge the tombstones of an epoch, once the cluster is two epochs further.
+/// The time limit for tombstone GC to purge the tombstones of epoch E. The time starts when epoch E + 2 begins.
 const GC_MS_MAX: u64 = 30_000;
 
 /// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their

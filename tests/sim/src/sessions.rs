@@ -18,7 +18,7 @@ use mks_logic::protocol::session::{KEYS_MAX, Session};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Share of the last-write-wins runs in which clients use session tokens (read-your-writes).
+/// The chance that clients use session tokens (read-your-writes) in a run with a last-write-wins keyspace.
 const SESSIONS_PERCENT: u64 = 25;
 /// The request numbers (tickets) that are reserved for reads with R = 1 that test session tokens.
 pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return.
     pub promised: Hlc,
-    /// Whether tombstone GC may have purged the oldest version that the read may return. True if that version's
-    /// timestamp was at or below every node's GC watermark when the read began.
+    /// Whether tombstone GC may have purged the oldest version that the session accepts. True if every node's GC
+    /// watermark had reached that version's timestamp when the read began.
     pub below_watermark: bool,
 }
 

@@ -41,7 +41,7 @@ pub struct SimState {
     pub history: History,
     /// The number of requests without a reply at the end of the run.
     pub waiting: usize,
-    /// The number of watching clients that had not received all changes in time after the faults ended.
+    /// The number of watching clients that failed to catch up within the time limit after the faults ended.
     pub watchers_behind: usize,
     /// A member was declared dead, so the data on its disk counts as lost.
     pub node_lost: bool,
@@ -53,7 +53,7 @@ pub struct SimState {
     pub skipped_us: u64,
     /// The timestamp of the latest purged tombstone, by index into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// The epoch up to which tombstone GC must have processed every partition at the end of the run.
+    /// The goal of tombstone GC at the end of the run: GC must reach this epoch in every partition.
     pub gc_goal: Option<Epoch>,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
@@ -107,8 +107,8 @@ impl SimState {
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // Judge whether a node is behind by its applied membership changes, not by its log position. The metadata
-            // log keeps growing with unrelated entries.
+            // A node is behind if it has not applied all membership changes. Log positions are not compared, because
+            // unrelated entries keep extending the metadata log.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
                 return Err(format!("{} still moves {moves:?}", machine.id));

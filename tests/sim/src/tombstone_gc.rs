@@ -50,8 +50,8 @@ impl SimState {
 }
 
 impl World {
-    /// Advances the epoch and schedules the next advance. Stops at the end of a run, when the simulator only waits for
-    /// tombstone GC to catch up.
+    /// Advances the epoch, and schedules the next advance. Does nothing in the last phase of a run, in which the
+    /// simulator only waits for tombstone GC to catch up.
     pub(crate) fn epoch(&mut self) {
         if self.sim.gc_goal.is_some() {
             return;
@@ -117,8 +117,8 @@ impl World {
     fn purge_by_epoch(&mut self, id: NodeId, purge: &Purge) -> GcOutcome {
         let blind = Purge { watermark: Watermark { clock: Hlc(u64::MAX), ..purge.watermark }, ..purge.clone() };
         let outcome = self.gc_work(id, &GcWork::Purge(blind));
-        // Record the purge's progress with the correct epoch and timestamp, because the injected bug only affects which
-        // tombstones are purged.
+        // The injected bug only changes which tombstones are purged. So store the correct GC watermark as the progress
+        // of the purge.
         let mark = vec![tombstones::mark(purge.partition, purge.watermark)];
         if matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(mark, Durability::Os);
@@ -126,8 +126,8 @@ impl World {
         outcome
     }
 
-    /// For [`Mutation::ClosedTaken`]: stores a delayed write that the node itself refuses, because tombstone GC has
-    /// closed the write's epoch.
+    /// Injects the bug [`Mutation::ClosedTaken`]: stores a delayed write from an epoch that tombstone GC has closed. A
+    /// correct node refuses such a write.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
         let Message::Write { key, version, superseded, fresh: false, durability, .. } = message else { return };
         let state = &self.sim.machine(id).state;
@@ -154,8 +154,8 @@ impl World {
         self.commit_soon(id);
     }
 
-    /// For [`Mutation::RidEarly`]: reports that a node has deleted the partitions that it no longer owns, whether it
-    /// has or not.
+    /// Injects the bug [`Mutation::RidEarly`]: reports that a node has deleted its former partitions. The node may
+    /// still store them.
     pub(crate) fn rid_early(&mut self, id: NodeId) {
         let state = &self.sim.machine(id).state;
         if self.sim.plan.mutation == Some(Mutation::RidEarly) && state.is_leftover(id) && state.change.is_none() {

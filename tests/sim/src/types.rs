@@ -19,8 +19,8 @@ type Actor = (u64, u64);
 #[derive(Default)]
 struct Counter(BTreeMap<Actor, Vec<u64>>);
 
-/// A mock observed-remove set: each element with the id (dot) of its add, and a version vector with the latest add of
-/// each actor.
+/// A mock observed-remove set (OR-set). It stores each element with the id (dot) of the operation that added the
+/// element. A version vector records each actor's latest addition.
 #[derive(Default)]
 struct Set {
     elements: BTreeSet<(u64, Actor, u64)>,
@@ -60,7 +60,7 @@ pub fn join(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> 
     if plugin == COUNTER_PLUGIN { Ok(Counter::join(states)?.bytes()) } else { Ok(Set::join(states)?.bytes()) }
 }
 
-/// Returns all operations of a counter, or all elements of a set, as eight bytes each.
+/// Merges `states`, and returns the increments of a counter or the elements of a set. Each takes eight bytes.
 ///
 /// # Errors
 /// If a state is malformed.

@@ -32,8 +32,8 @@ pub(crate) const TICKETS: Range<u64> = 1 << 61..1 << 62;
 const CATCH_UP_MS: u64 = 20_000;
 
 impl Plan {
-    /// Adds watching clients to some runs. Runs with resolver faults get none, because a client's copy of the watched
-    /// keys would keep unresolved siblings.
+    /// Adds watching clients to some simulation runs. Skips runs with resolver faults, because unresolved siblings
+    /// would stay in a client's copy of the watched keys.
     pub(crate) fn watchers(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::WATCHERS);
         let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
@@ -160,7 +160,7 @@ impl World {
         ticket
     }
 
-    /// Finds the watching client and the watched partition to which a poll's request number (ticket) belongs.
+    /// Looks up a poll by its request number (ticket). Returns the indexes of the watching client and of the partition.
     fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
         let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
         self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))
@@ -206,8 +206,8 @@ impl World {
         }
     }
 
-    /// Lets the replicas converge and the watching clients catch up. Then checks each client's copy of the watched keys
-    /// as if it were the reply to a scan.
+    /// Waits until the replicas have converged and the watching clients have caught up. Each client keeps a copy of its
+    /// watched keys. That copy is then checked like the result of a scan.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
         if self.watchers.is_empty() || self.sim.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();

@@ -77,7 +77,7 @@ pub(crate) enum Event {
         upto: usize,
     },
     Propose(Box<Entry>),
-    /// The Raft leader proposes the log entry that begins the next change of members or replicas, if one is waiting.
+    /// The Raft leader starts the next waiting change of membership or replication, by proposing a log entry.
     Lead,
     /// Every node sends a heartbeat on each of its connections.
     Idle,

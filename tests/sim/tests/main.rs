@@ -8,11 +8,12 @@ use mks_tests_sim::trace::Retention;
 
 /// The number of fixed seeds in each test run. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
-/// The number of additional seeds, which differ for each git commit. `SIM_SEEDS` overrides it.
+/// The number of extra simulation runs, whose random seeds depend on the git commit. `SIM_SEEDS` overrides the number.
 const FRESH: u64 = 2_000;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
-/// Deliberate bugs that few seeds catch, each with a seed to try first. The test prints the seed that caught each bug.
+/// Deliberate bugs that only few simulation runs detect, each with a random seed to try first. The test prints which
+/// seed detected each bug.
 const RARE: [(&str, u64); 6] = [
     ("hint-dropped-early", 1_619),
     ("rid-early", 845),
@@ -27,8 +28,8 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|error| panic!("{name}={text:?}: {error}")))
 }
 
-/// The first of the seeds that vary between git commits. All test runs of one commit use the same seeds. Outside a git
-/// repository, the seed comes from the clock.
+/// Returns the first random seed for the extra simulation runs. The seed derives from the git commit, so tests of one
+/// commit are repeatable. Outside a git repository, the seed derives from the clock.
 fn fresh() -> u64 {
     let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
     let commit =

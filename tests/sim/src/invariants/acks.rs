@@ -1,8 +1,9 @@
-//! Checks that each acknowledgement is true at the moment when the client receives it.
+//! Checks that a write is really stored when the client receives the acknowledgement.
 //!
-//! The reported number of owners must store the version or a later version, and the reported number of fallback nodes
-//! must store a hint. Together they must be at least W distinct nodes, with the requested durability. Hints count only
-//! in a sloppy quorum.
+//! An acknowledgement reports a number of owners and a number of fallback nodes.
+//! - That number of owners must store the written version or a later one.
+//! - That number of fallback nodes must store a hint. Hints count only in a sloppy quorum.
+//! - In total, at least W distinct nodes must store the write with the requested durability.
 
 use super::{Invariant, Replied, Verdict, covers_write};
 use crate::log::PARTITION_BITS;
@@ -31,15 +32,15 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Skip a write that a power cut or tombstone GC may have removed. A node can acknowledge the retry of a
-            // write even after the write was removed.
+            // Skip the write if a power cut or tombstone GC may have removed it. A node may still acknowledge a retry
+            // of the removed write.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // If the simulator corrupted the record on this disk, assume that the replica had stored the write.
+                // Count a replica as storing the write if the simulator has corrupted that replica's record.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }

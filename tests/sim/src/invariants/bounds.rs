@@ -17,8 +17,10 @@ impl Invariant for Bounds {
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
         let (load, limits) = (process.load(), &sim.plan.limits);
-        // Allow for three ways to exceed a limit. Repairing the local replica may add one disk job per sibling. An idle
-        // node accepts one oversized request. A batch counts as one operation in addition to its items.
+        // A node may legitimately exceed its load limits in three ways:
+        // - A repair of the local replica may add one disk job per sibling.
+        // - An idle node accepts one oversized request.
+        // - A batch counts as one operation per item, plus one for the batch itself.
         let batch = sim.keys.len() + 1;
         let operations = limits.operations_max.max(batch) + 1;
         let fits = load.operations <= operations

@@ -1,8 +1,8 @@
 //! Checks that hinted handoff makes all owners of a key converge after the faults end.
 //!
-//! The check skips runs in which a hint can be lost: to a crashed coordinator, a full disk or a failing resolver. It
-//! also skips runs in which owners refuse writes for overload or clock skew, because a failed, unacknowledged write
-//! leaves no hints.
+//! The check skips runs in which a write may be left without hints:
+//! - A coordinator crash, a full disk or a failing resolver can lose a hint.
+//! - Owners may refuse a write because of overload or clock skew. The write can then fail, and leaves no hints.
 
 use super::{Invariant, Verdict};
 use crate::fault::{Fault, FaultSet};

@@ -59,7 +59,8 @@ struct Updates {
     removes: BTreeMap<u64, Vec<Interval>>,
 }
 
-/// Returns each CRDT read whose result no order of the recorded operations explains, with the reason.
+/// Returns the invalid CRDT reads, each with the reason. A read is valid if some order of the recorded operations
+/// produces its result.
 fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut updates: BTreeMap<usize, Updates> = BTreeMap::new();
     for event in events {

@@ -1,7 +1,7 @@
 //! Checks that a dot (the unique id of a version) always identifies the same value with the same timestamp.
 //!
-//! In a keyspace that keeps siblings, each key has its own dots, and a write may get a new timestamp under the same
-//! dot.
+//! Keyspaces that keep siblings differ in two ways. A dot is unique only within one key. Also, a write may keep its dot
+//! but get a new timestamp.
 
 use super::{Invariant, Verdict, write_of};
 use crate::sim_state::SimState;

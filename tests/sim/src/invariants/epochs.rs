@@ -18,10 +18,10 @@ use std::sync::Arc;
 pub(super) struct Epochs {
     /// The expected cluster state after each number of applied log entries.
     states: BTreeMap<usize, Arc<State>>,
-    /// The latest epoch of each process. After a power cut, the next process may start from an earlier epoch.
+    /// The latest epoch of each node, by node id and boot id. A node may restart in an earlier epoch after a power cut.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch in which each attempt of a write began, indexed by (key, dot, timestamp). The dot (version id) alone
-    /// is not unique: attempts of one write share a dot, and different keys can have equal dots.
+    /// The epoch in which each write attempt began. An attempt is identified by its key, dot (version id) and
+    /// timestamp. The dot is not enough: all attempts of a write share one dot, and different keys can have equal dots.
     began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
@@ -49,8 +49,8 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // Track only writes that already have a dot (version id). Two writes without a dot may have equal
-            // timestamps, and would be confused.
+            // Track a write only once it has a dot (version id). Without dots, two writes with equal timestamps would
+            // be indistinguishable.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }

@@ -1,7 +1,7 @@
-//! Checks that a single wall clock that is far ahead does not advance the hybrid logical clock of any node.
+//! Checks that one faulty wall clock cannot push any node's hybrid logical clock far into the future.
 //!
-//! The check stops once a second node's wall clock has been ahead, even at a different time. An isolated node may have
-//! missed the correction of the first clock, and so see two clocks ahead at once.
+//! The check is disabled once two nodes have had a wall clock far ahead, even at different times. An isolated node may
+//! have missed the correction of the first clock. To that node, both clocks then seem to be ahead at once.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;

@@ -1,7 +1,7 @@
 //! Checks that every request succeeds after recovery.
 //!
-//! The only exception is an overloaded replica, in runs whose disk queues are so short that background repair can fill
-//! them.
+//! There is one exception. Some runs have very short disk queues, which background repair can fill. In these runs, a
+//! request may fail because a replica is overloaded.
 
 use super::{Invariant, Replied, Verdict};
 use crate::sim_state::{Phase, SimState};

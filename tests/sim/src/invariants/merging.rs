@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merging;
 
-/// Whether reads in this run must return one merged value. Runs with very short disk queues are exempt: a full queue
-/// rejects the resolver call, and the read then returns siblings.
+/// Whether reads in this run must return one merged value. False for runs with very short disk queues. Resolver calls
+/// wait in the disk queue, so a full queue makes a read return unmerged siblings.
 fn applies(sim: &SimState) -> bool {
     sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }

@@ -57,8 +57,7 @@ pub struct Replied<'a> {
     /// The request that this reply answers, or `None` if no request was waiting for it.
     pub pending: Option<&'a PendingRequest>,
     pub reply: &'a Reply,
-    /// One entry per key of the request: the operation's position in the recorded history, the key's index, and the
-    /// reply for that key.
+    /// The reply, split by key. Each entry is (index of the operation in the recorded history, key index, reply).
     pub parts: Vec<(usize, usize, Reply)>,
 }
 
@@ -166,8 +165,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// If a node's output is a write to a replica, returns the key, the version, and whether it is a client's write rather
-/// than a repair.
+/// Extracts the write from an effect that sends or stores one. Returns (key, version, flag). The flag is true for a
+/// client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
@@ -176,8 +175,9 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether a record contains or supersedes a write. Compares causal contexts if the write has a `context`, and
-/// timestamps otherwise. In keyspaces that merge values on writes, a tombstone also supersedes all later writes.
+/// Whether `record` contains or supersedes a write. If the write has a causal `context`, the record's context must
+/// include it. Otherwise the record's timestamp must be at least `written`. In keyspaces that merge values on writes, a
+/// delete is permanent, so a tombstone supersedes every write.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

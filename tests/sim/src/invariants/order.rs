@@ -23,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Identifies a write: the coordinator, its boot id, the key index, and the unique value.
 type Write = (NodeId, u128, usize, u64);
 
-/// Matches a replica's acknowledgement to the write that it confirms: a message tag, or the id of a local disk job.
+/// The id that links a replica's acknowledgement to its write. A remote write has a message tag, and a local write has
+/// a disk job id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum AckId {
     Peer(Tag),
@@ -129,9 +130,9 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// When the client gets its reply, stops tracking the write unless a majority has acknowledged it. The coordinator
-    /// ignores acknowledgements after the reply. A write with a majority stays tracked, because a retry must keep the
-    /// write's timestamp.
+    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged. The
+    /// coordinator ignores any later acknowledgements. Writes that reached a majority stay tracked, to check that a
+    /// retry keeps their timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Replaced {
-    /// Writes that must fail because their keyspace was dropped and its name reused, each with the old keyspace id.
+    /// The writes that must fail, each with the id of its keyspace. That keyspace was dropped, and a new keyspace has
+    /// taken its name.
     misdirected: BTreeMap<Ticket, KeyspaceId>,
 }
 

@@ -4,7 +4,8 @@ use super::{Invariant, Replied, Verdict};
 use crate::plan::{DEADLINE_MS, MS};
 use crate::sim_state::{Phase, SimState};
 
-/// How long after its deadline a reply may arrive. This only covers the rounding of clocks to whole microseconds.
+/// How long a reply may arrive after the request's deadline. The margin exists only because clocks are rounded to whole
+/// microseconds.
 const LATE_US_MAX: u64 = 10;
 
 #[derive(Debug, Default)]

@@ -1,7 +1,8 @@
-//! Checks access control against a reference model: a node allows nothing without a grant, or after it has applied the
-//! revocation.
+//! Checks access control against a reference model. A node may allow an action only if a grant permits it. Once the
+//! node has applied the revocation of a grant, that grant must have no effect.
 //!
-//! The model is a flat set of facts. It replays the accepted entries, and shares no code with `Access`.
+//! The model is a flat set of facts, built from the accepted log entries. It shares no code with the real
+//! implementation, `Access`.
 
 use super::{Invariant, Verdict};
 use crate::access::{IDS, USERS};
@@ -12,8 +13,8 @@ use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
-/// The access checks to test. Each entry has a right, a keyspace name, and the grants that must allow that right on
-/// that keyspace.
+/// The permissions to test. Each entry is (right, keyspace name, grants). Each of the grants must allow the right on
+/// the keyspace.
 const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),

@@ -60,7 +60,8 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
     values
 }
 
-/// Returns each read whose siblings no order of the recorded writes explains, with the reason.
+/// Returns the invalid reads, each with the reason. A read is valid if some order of the recorded writes produces the
+/// siblings that the read returned.
 #[must_use]
 pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
@@ -81,9 +82,9 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
     found
 }
 
-/// Returns the written values that a read accounts for. These are the returned values (`there`), plus all values that a
-/// returned value or a delete superseded, directly or indirectly. Writes that began after the end of the read are
-/// ignored.
+/// Returns the values that a read either returned or was allowed to omit. `there` holds the returned values. A read may
+/// omit a value that was superseded, directly or indirectly, by a returned value or a delete. Ignores writes that began
+/// after the read ended.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();

@@ -46,7 +46,8 @@ impl Invariant for Timestamps {
         for job in group {
             let key = job.key.engine_key(PARTITION_BITS);
             let disk = &sim.machine(node).disk;
-            // Skip corrupted records and dropped keyspaces. Both lose versions, so a record's timestamp may decrease.
+            // Skip corrupted records and records of dropped keyspaces. Such records lose versions, so their timestamps
+            // may decrease.
             if disk.was_corrupted(&key) || sim.log.state.is_dropped(job.key.keyspace) {
                 continue;
             }

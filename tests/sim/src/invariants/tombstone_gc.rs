@@ -18,8 +18,10 @@ use mks_logic::protocol::job::WriteJob;
 #[derive(Debug, Default)]
 pub(super) struct TombstoneGc;
 
-/// Whether a record holds a deleted value without the tombstone that deleted it. `timestamp` identifies the tombstone.
-/// A resolver failure can leave the value beside the tombstone, which is safe because GC purges them together.
+/// Whether `record` holds a deleted value but lacks the tombstone. `timestamp` is the time of the delete.
+///
+/// After a resolver failure, a record may hold both the value and the tombstone. Such a record is safe, because GC
+/// purges both together.
 fn has_superseded(record: &Record, timestamp: Hlc) -> bool {
     let versions = record.versions();
     versions.iter().any(|version| version.written < timestamp && !version.is_tombstone())

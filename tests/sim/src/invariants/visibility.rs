@@ -19,13 +19,13 @@ impl Invariant for Visibility {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip keyspaces that keep siblings or merge values. The invariants `siblings`, `data-types` and `joins` check
-        // those.
+        // Skip keyspaces that keep siblings or merge values. These keyspaces have their own invariants: `siblings`,
+        // `data-types` and `joins`.
         if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // Relax the check while the resolver plugin may fail. A read then returns all siblings unresolved, and the
-        // reply omits tombstones.
+        // Relax the check while the resolver plugin may fail. Without the resolver, a read returns all siblings except
+        // tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
         match violations(&sim.history.events, lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
@@ -39,12 +39,12 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The deletes of a key, sorted by start time. Each entry is (start time, latest end time of this and all earlier
-    /// deletes). The end time is `None` from the first unacknowledged delete on. A delete at time 0 represents the
-    /// initially absent key.
+    /// The deletes of a key, sorted by start time. Each entry is (start time, time by which all deletes up to this one
+    /// had ended). The second field is `None` if any of these deletes is unacknowledged. The key is initially absent,
+    /// which counts as a delete at time 0.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
-    /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, latest start time of this and all
-    /// earlier entries).
+    /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, running maximum of the writes'
+    /// start times).
     acked: Vec<(TimeUs, TimeUs)>,
 }
 
@@ -74,7 +74,7 @@ impl Writes {
         writes
     }
 
-    /// Returns the latest start time among the writes that were acknowledged before the time `by`.
+    /// Considers the writes that were acknowledged before the time `by`, and returns their latest start time.
     fn latest_start(&self, by: TimeUs) -> TimeUs {
         self.acked[..self.acked.partition_point(|(ended, _)| *ended < by)].last().map_or(0, |(_, began)| *began)
     }
@@ -89,9 +89,11 @@ impl Writes {
     }
 }
 
-/// Returns the reads that violate regular register semantics: a read must return the last acknowledged write or a
-/// concurrent write. Reads that began before the time `lenient_until` may return several siblings. Such a read passes
-/// if one sibling is a valid result, or if "not found" would be a valid result.
+/// Returns the reads that violate regular register semantics. A read must return the last acknowledged write or a
+/// concurrent write.
+///
+/// A read that began before the time `lenient_until` may return several siblings. At least one sibling must then be a
+/// valid result, unless "not found" is valid too.
 #[must_use]
 pub fn violations(events: &[Event], lenient_until: TimeUs) -> Vec<Event> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();

@@ -9,7 +9,8 @@ use mks_logic::model::time::Hlc;
 use mks_logic::protocol::watch::Polled;
 use std::collections::BTreeMap;
 
-/// The last timestamp that each watching client received for each key, per replica process that sent it.
+/// The last timestamp that a watching client received for a key. Tracked separately for each client, key and sending
+/// replica process.
 #[derive(Debug, Default)]
 pub(super) struct Watched(BTreeMap<(usize, NodeId, Incarnation, Key), Hlc>);
 

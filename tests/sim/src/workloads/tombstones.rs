@@ -1,7 +1,7 @@
 //! Short-lived keys, to test tombstone GC.
 //!
-//! Each key is written and deleted a few times through any node. The key is then unused until its tombstone is purged.
-//! A late copy of an old write therefore meets no newer version that would hide a resurrection.
+//! Each key is written and deleted a few times through any node. The key then stays unused until its tombstone is
+//! purged. If a delayed write resurrects the key, no newer version hides the error.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;
