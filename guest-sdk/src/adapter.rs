@@ -60,7 +60,7 @@ pub const TUNING_OPTIONS: &[OptionDoc] = &[
     OptionDoc { name: "workers", help: "threads for flushing and compaction, 2 to 64" },
 ];
 
-/// The maximum number of memtables that are full at the same time.
+/// The maximum number of full memtables that a storage engine holds at once. The memory budget must cover them all.
 pub const MEMTABLES_FULL_MAX: u64 = 7;
 
 const KIB: u64 = 1 << 10;

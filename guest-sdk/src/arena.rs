@@ -13,7 +13,7 @@ use core::alloc::Layout;
 /// The size of the arena's static buffer, which is available without growing the memory.
 pub const FRONT_BYTES: usize = 256 << 10;
 
-/// An address range from which blocks are allocated sequentially.
+/// A memory range from which the bump allocator hands out consecutive blocks.
 #[derive(Debug)]
 pub struct Region {
     start: usize,
@@ -134,7 +134,7 @@ mod wasm {
                 Ok(address) => return Some(address),
                 Err(missing) => missing,
             };
-            // The first allocation in newly grown memory may need padding, so reserve `align` extra bytes.
+            // Grow the memory by `align` extra bytes, because the new block may need padding to be aligned.
             let pages = missing.checked_add(layout.align())?.div_ceil(PAGE_BYTES);
             let old_end = memory_size(0) * PAGE_BYTES;
             if memory_grow(0, pages) == usize::MAX {

@@ -119,7 +119,7 @@ pub trait DataType {
     const NAME: &'static str;
     /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// The state that each replica stores for a key.
+    /// The type of the CRDT state that each replica stores for a key.
     type State: State;
 
     /// Computes the delta that the operation `op` adds to `state`.

@@ -115,11 +115,13 @@ pub trait Files {
 
 /// The arguments of [`StorageEngine::open`].
 pub struct Opening {
-    /// The operator's options. [`Config::memory_budget`] is the memory limit of the plugin instance.
+    /// The storage options that the operator has set. Also contains the memory limit of this plugin instance
+    /// ([`Config::memory_budget`]).
     pub config: Config,
     /// The number of tables. Tables are numbered from 0.
     pub tables: u8,
-    /// True if the store is new and has no files. If false, an empty directory means that the store is damaged.
+    /// True if the engine must create a new store. If false, the store's files must exist, and an empty directory means
+    /// that they were lost.
     pub is_new: bool,
     /// The engine's private directory.
     pub files: Rc<dyn Files>,
@@ -383,7 +385,8 @@ impl<E: StorageEngine> Running<E> {
 pub trait Home {
     type Engine: StorageEngine;
 
-    /// Calls `work` with the engine, which is `None` until the host has called `open`.
+    /// Calls the closure `work` with the plugin's storage engine. The closure gets `None` if the host has not opened
+    /// the engine yet.
     fn with<T>(work: impl FnOnce(&mut Option<Running<Self::Engine>>) -> T) -> T;
 }
 

@@ -46,7 +46,7 @@ use crate::bindings::storage_adapter::exports::my_key_store::storage_adapter::ad
 use core::fmt;
 use core::marker::PhantomData;
 
-/// The result of [`ValueAdapter::start`].
+/// The settings and the storage format that a value adapter reports when it starts ([`ValueAdapter::start`]).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Started {
     /// Opaque bytes that the host passes to every `pack` and `unpack` call. The node never writes them to disk.
@@ -170,7 +170,7 @@ impl<A: ValueAdapter> Opened<A> {
         Ok(Self { started, adapter: PhantomData })
     }
 
-    /// Returns the result of [`ValueAdapter::start`].
+    /// Returns the settings and the storage format that the adapter reported when it started.
     #[must_use]
     pub fn started(&self) -> &Started {
         &self.started
@@ -184,10 +184,10 @@ impl<A: ValueAdapter> Opened<A> {
         out
     }
 
-    /// Decodes the stored bytes of one value.
+    /// Decodes the stored bytes of one value. `name` identifies the value within the store.
     ///
     /// # Errors
-    /// If the adapter cannot decode the bytes under this name.
+    /// If the adapter cannot decode the bytes, or detects that they were encoded for another `name`.
     pub fn unpack(&self, name: &[u8], value: &[u8]) -> Result<Vec<u8>, Unreadable> {
         let mut out = Vec::new();
         let row = Row { name, value, random: &[] };
@@ -200,8 +200,8 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Placeholder settings for the storage engine. The plugin interface requires a value adapter to return settings, but
-/// the node ignores them. The next adapter in the chain selects the engine.
+/// Dummy storage engine settings. Every adapter must return such settings, but the node ignores those of a value
+/// adapter. The next adapter in the node's configuration selects the storage engine.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,
@@ -322,8 +322,8 @@ macro_rules! export_value_adapter {
 mod tests {
     use super::*;
 
-    /// A test adapter that appends the random bytes, the settings and the row name to each value. `unpack` checks the
-    /// last two.
+    /// A test adapter that appends three things to each value: random bytes, the adapter's settings, and the value's
+    /// name in the store. Decoding verifies the settings and the name.
     struct Labels;
 
     impl ValueAdapter for Labels {
@@ -352,7 +352,7 @@ mod tests {
         }
     }
 
-    /// One test input for an adapter: the name that identifies a value, the value, and random bytes.
+    /// The test input for encoding one value: (name in the store, value, random bytes).
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {

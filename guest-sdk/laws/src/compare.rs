@@ -56,7 +56,8 @@ fn text(answer: &Answer) -> String {
 mod tests {
     use super::*;
 
-    /// A test resolver that keeps the version that a function ranks highest. `sees_values` returns the boolean field.
+    /// A test resolver that keeps the version that a function ranks highest. The boolean is true if the resolver claims
+    /// to read values.
     struct Largest<K>(fn(&Version) -> K, bool);
 
     impl<K: Ord> Resolver for Largest<K> {

@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 /// A merged state may exceed the combined size of its inputs by this many bytes.
 const MERGE_SLACK_BYTES: usize = 1 << 10;
-/// An update may grow a state by four times the size of the operation, plus this many bytes.
+/// An operation may grow a CRDT state by at most four times the operation's size, plus this many bytes.
 const UPDATE_SLACK_BYTES: usize = 16 << 10;
 
 /// The arguments with which a data type applies one client operation.
@@ -77,8 +77,8 @@ pub trait DataType {
         Ok(None)
     }
 
-    /// Summarizes `theirs`, and returns the part of `ours` that is missing from that summary. Returns `None` if the
-    /// data type does not support summaries.
+    /// Returns the part of the CRDT state `ours` that the state `theirs` lacks, judging by a summary of `theirs`.
+    /// Returns `None` if the data type does not support summaries.
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
@@ -107,7 +107,7 @@ pub fn check_data_type(data_type: &impl DataType, options: &Options) -> Result<P
     Ok(Passed { cases, refused: checker.refused.get(), writes: checker.writes.get() })
 }
 
-/// A client's operation. `later` is the number of clock ticks since the previous operation.
+/// A client's operation in a test history. `later` is the time since the previous operation, in clock ticks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Operation {
     op: Vec<u8>,
@@ -257,7 +257,8 @@ struct Replicas<'a, D> {
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Merges a delta into each replica's second state, which is built from deltas alone.
+    /// Delivers a delta to all replicas. Besides its normal state, each replica keeps a state that is built from deltas
+    /// alone. The delta is merged into that extra state.
     fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {
@@ -331,8 +332,8 @@ impl<D: DataType> Simulation<Operation> for Replicas<'_, D> {
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Checks associativity: merging three distinct states from the left, from the right and in one call must give the
-    /// same result.
+    /// Checks associativity on three distinct states. `merge(merge(a, b), c)`, `merge(a, merge(b, c))` and `merge(a, b,
+    /// c)` must all be equal.
     fn check_grouping(&self) -> Result<(), Violation> {
         let mut states: Vec<&[u8]> = self.states.iter().flatten().map(Vec::as_slice).collect();
         states.sort_unstable();
@@ -412,8 +413,8 @@ mod tests {
         update.state.map_or("", text)
     }
 
-    /// Returns the law that a data type violates. Also asserts that the counterexample is short and that its seed
-    /// reproduces it.
+    /// Checks a faulty data type, and returns the law (such as commutativity) that it violates. Asserts that the
+    /// counterexample is short, and that the reported random seed reproduces the violation.
     fn law(update: impl Fn(&Update<'_>) -> String, merge: impl Fn(&str, &str) -> String) -> Law {
         let by = By(update, merge);
         let broken = check_data_type(&by, &Options::default()).expect_err("it breaks a law");

@@ -109,7 +109,7 @@ fn shrink<E: Engine>(
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Change>),
-    /// Writes a batch while the disk has only the given number of free bytes.
+    /// Writes a batch to a nearly full disk. The number is the disk's free space in bytes.
     WriteFull(Vec<Change>, usize),
     Get(u8, Vec<u8>),
     OpenView,
@@ -118,8 +118,8 @@ enum Step {
     Maintain,
     Sync,
     Restart,
-    /// Cuts the power. With a seed, a random part of the unsynced data survives. Without a seed, all unsynced data is
-    /// lost.
+    /// Simulates a power cut. With a random seed, a random part of the unsynced data survives. With `None`, all
+    /// unsynced data is lost.
     PowerCut(Option<u64>),
 }
 
@@ -166,7 +166,7 @@ impl Step {
 }
 
 fn table(random: &mut Random) -> u8 {
-    // Prefer table 0, so that changes often hit the same key.
+    // Choose the engine's first table most of the time, so that generated writes often hit the same key.
     if random.one_in(3) { random.below(TABLES.into()) as u8 } else { 0 }
 }
 
@@ -364,9 +364,9 @@ mod tests {
     #[derive(Clone, Copy, PartialEq, Eq)]
     enum Fault {
         None,
-        /// Injected bug: a snapshot returns the current contents, including later writes.
+        /// Makes the test engine's snapshots show writes that were made after the snapshot.
         NoViews,
-        /// Injected bug: the most recent batch is not written to the file.
+        /// Makes the test engine leave the most recent write batch out of its file.
         Lazy,
         /// Injected bug: a batch is written in two steps, so it is not atomic.
         Halves,

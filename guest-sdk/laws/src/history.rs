@@ -94,7 +94,7 @@ impl<W> History<W> {
     }
 }
 
-/// Narrows a replica or message index, which is below 256 by construction.
+/// Converts the index of a replica or a message to `u8`. Generated test histories have no index above 255.
 fn to_u8(number: u64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }

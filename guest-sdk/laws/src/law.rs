@@ -32,7 +32,7 @@ impl Options {
 /// Selects whether a call runs in a new or a reused plugin instance. Native code ignores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Life {
-    /// A new plugin instance, as a node uses for each call.
+    /// The call runs in a newly created plugin instance, as every call on a real node does.
     Fresh,
     /// A plugin instance that has served earlier calls.
     Warm,
@@ -72,7 +72,7 @@ pub enum Law {
     Inflation,
     /// The delta of an update contains the whole change: `merge(old, delta) = new`.
     Delta,
-    /// A plugin's result is larger than its inputs by at most a bounded amount.
+    /// A plugin's result may exceed the size of its inputs only by a limited amount.
     Growth,
     /// `validate` accepts every state that the data type produces, and `merge` accepts every state that `validate`
     /// accepts.
@@ -89,8 +89,8 @@ pub enum Law {
     Crash,
     /// A value adapter decodes each value that it has encoded to the original bytes.
     Value,
-    /// A value adapter with a secret authenticates its values, so it detects a value that was modified or moved to
-    /// another key.
+    /// A value adapter that has a secret key must detect tampering. It must reject a stored value that was modified, or
+    /// that was copied from another record.
     Seal,
     /// Two compared resolvers give the same result for each conflict.
     Equivalence,
@@ -204,8 +204,8 @@ impl Broken {
         check(options).map_err(|mut broken| {
             let alone = check(&Options { seed: broken.seed, cases: 1, until: options.until });
             if alone.is_ok_and(|passed| passed.cases == 1) {
-                // The failing case passes when it runs alone, so the failure depends on plugin state left by earlier
-                // cases. The counterexample must include those earlier cases.
+                // The failing test case passes when it runs alone. So earlier cases must have left state in the plugin.
+                // Include those earlier cases in the counterexample.
                 let before = broken.seed.wrapping_sub(options.seed);
                 broken.cases = u32::try_from(before).unwrap_or(u32::MAX).saturating_add(1);
                 broken.seed = options.seed;

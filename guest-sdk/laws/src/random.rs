@@ -22,7 +22,7 @@ impl Random {
 
     /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        // The modulo bias is far too small to matter in a few thousand cases.
+        // `%` slightly favours small numbers. That bias is far too small to matter in a few thousand test cases.
         if bound == 0 { 0 } else { self.bits() % bound }
     }
 
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn the_sequence_of_a_seed_matches_the_reference_values() {
-        // The reference values of SplitMix64 for the seed 1234567.
+        // The expected numbers are the reference output of the SplitMix64 generator for the seed 1234567.
         let mut random = Random::new(1_234_567);
         let numbers = [random.bits(), random.bits(), random.bits()];
         assert_eq!(numbers, [6_457_827_717_110_365_317, 3_203_168_211_198_807_973, 9_817_491_932_198_370_423]);

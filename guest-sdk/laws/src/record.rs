@@ -57,9 +57,9 @@ pub enum Answer {
     AskByValue,
 }
 
-/// Builds the version that a node stores after a resolver has merged `versions` into `value`. The result has the latest
-/// timestamp of `versions`, and a dot derived from `value`. If one of `versions` already has that value and timestamp,
-/// that version is returned instead.
+/// Builds the version that a node stores after a resolver has merged conflicting `versions` into `value`. The new
+/// version gets the latest of their timestamps, and a dot (version id) derived from `value`. If an input version
+/// already has that value and timestamp, returns that input version instead.
 pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     let written = versions.iter().map(|version| version.written).max().unwrap_or(0);
     let is_it = |version: &&Version| !version.tombstone && version.value == value && version.written == written;
@@ -96,8 +96,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record into this record, and drops superseded versions. A version is superseded if
-    /// either record has seen all of the version's dots, but has dropped the version.
+    /// Merges another replica's record into this record, and drops superseded versions. A version counts as superseded
+    /// if one of the records has the version's dots in its causal context, but no longer stores the version.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);

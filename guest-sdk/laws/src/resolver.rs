@@ -35,8 +35,8 @@ pub trait Resolver {
     /// Returns true if the resolver reads values. If not, the checker may simulate a large value by its size alone.
     fn sees_values(&self) -> bool;
 
-    /// Returns true if conflicts are resolved on read. Replicas then store all siblings instead of a resolved value. So
-    /// the checker skips its convergence test.
+    /// Returns true if the resolver runs on reads. Replicas then store all siblings, and never the resolver's result.
+    /// So the result cannot make replicas diverge, and the checker skips its convergence test.
     fn settles_at_read(&self) -> bool;
 
     /// Generates a typical value, or `None` to let the checker generate the value.
@@ -60,8 +60,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The batching check fills a resolver call with unrelated conflicts. Their random seeds are derived from this
-        // test case's seed, so that one seed reproduces the whole case.
+        // One check passes the tested conflict to the resolver in a batch with unrelated conflicts. Derive those
+        // conflicts from this test case's random seed, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -73,7 +73,7 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
     Ok(Passed { cases, refused: 0, writes: checker.writes.get() })
 }
 
-/// Calls a resolver and validates its results.
+/// Calls the resolver under test, and checks its results against laws such as determinism.
 pub(crate) struct Checker<'a, R> {
     resolver: &'a R,
     writes: Cell<u64>,
@@ -84,8 +84,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Self { resolver, writes: Cell::new(0) }
     }
 
-    /// Generates the writes and messages of one test case from a random seed. `sees_values` says whether the resolver
-    /// reads values. If it is false, a large value is simulated: only the version's `size` field is large.
+    /// Generates the writes and messages of one test case from a random seed. If the resolver never reads values
+    /// (`sees_values` is false), large values are faked: a version declares a large size, but has a short value.
     pub(crate) fn generate(&self, seed: u64, sees_values: bool) -> History<Version> {
         let mut random = Random::new(seed);
         let mut counters = BTreeMap::new();
@@ -148,8 +148,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         ensure(whole.show() == shown[0], Law::Grouping, reason)
     }
 
-    /// Checks that the resolver is deterministic and stateless on one conflict, and that `by-metadata` agrees with
-    /// `by-value`.
+    /// Checks on one conflict that the resolver is deterministic and keeps no state between calls. Also checks that
+    /// resolving from metadata alone agrees with resolving from the values.
     fn check_single(&self, conflict: &[Version]) -> Result<Answer, Violation> {
         let fresh = self.resolve(Life::Fresh, conflict)?;
         let again = self.resolve(Life::Fresh, conflict)?;
@@ -169,7 +169,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(fresh)
     }
 
-    /// Checks idempotence: resolving the merged value against a delayed copy of any of its inputs must not change it.
+    /// Checks that the resolver is idempotent. A merged value may later conflict with a delayed copy of one of its
+    /// inputs. Resolving that conflict must give the merged value again.
     fn check_idempotence(&self, conflict: &[Version], answer: &Answer) -> Result<(), Violation> {
         let Answer::Merged(value) = answer else { return Ok(()) };
         let merged = merged(conflict, value);
@@ -471,7 +472,7 @@ mod tests {
         }
     }
 
-    /// A test resolver that resolves a whole batch by metadata with a closure.
+    /// A test resolver that passes a whole batch of conflicts to one closure. It resolves from metadata only.
     struct OfBatch<F>(F);
 
     impl<F: Fn(&[&[Version]]) -> Vec<Answer>> Resolver for OfBatch<F> {
@@ -492,7 +493,7 @@ mod tests {
         }
     }
 
-    /// For values above 1 KiB, this resolver's order is cyclic, as in rock-paper-scissors.
+    /// The faulty resolver in this test ranks values above 1 KiB in a cycle: A beats B, B beats C, and C beats A.
     #[test]
     fn a_rule_that_fails_for_large_values_only_is_caught() {
         let wins = |a: &Version, b: &Version| match a.size.min(b.size) {

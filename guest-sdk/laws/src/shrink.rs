@@ -95,8 +95,8 @@ mod tests {
     use std::cell::Cell;
     use std::time::Instant;
 
-    /// Runs the shrinker with a test that always fails. Returns how many steps it removed, and how many candidates it
-    /// ran.
+    /// Shrinks a test history with a check that always fails. Returns the number of steps removed from the history, and
+    /// the number of smaller histories tried.
     fn shrunk(options: &Options) -> (usize, usize) {
         let tried = Cell::new(0);
         let violation = || Violation { law: Law::Order, reason: String::new() };

@@ -31,7 +31,7 @@ pub enum Mode {
     On,
 }
 
-/// The part of the cluster's state that decides about access.
+/// The replicated state of access control: users, roles, API tokens and revoked certificates.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Access {
     pub mode: Mode,
@@ -49,8 +49,8 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// Changes whenever the user's logins are invalidated. It is set to the current [`Access::revision`] at that time,
-    /// and when the user is created.
+    /// A login is valid only while this number is unchanged. Creating the user, or invalidating the user's logins, sets
+    /// the number to the current count of access control changes ([`Access::revision`]).
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -100,7 +100,7 @@ pub enum Credential {
     /// The client has logged in with a user's password.
     Login {
         user: String,
-        /// The [`User::version`] at the time of the login.
+        /// A copy of [`User::version`] from the time of the login. The login becomes invalid when the two differ.
         version: u64,
     },
     /// The client has the secret of the API token with this id.
@@ -158,8 +158,8 @@ impl Rights<'_> {
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // Passing a pattern to `allows` as a keyspace name tests whether the whole pattern is covered. For example, a
-        // grant on `shop-*` matches the text `shop-eu-*`, and so covers that narrower pattern.
+        // To test whether the credential covers a whole keyspace pattern, treat the pattern as a keyspace name. For
+        // example, a grant on `shop-*` matches the text `shop-eu-*`, and so covers that narrower pattern.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

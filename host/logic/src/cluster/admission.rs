@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 pub struct BootIds {
     /// The boot id of this node's last start that the cluster admitted, as recorded in the data directory.
     pub admitted: Option<u128>,
-    /// Shows how recent the data directory is. This is the directory's epoch at the first restart after the node was
-    /// last admitted to the cluster.
+    /// The epoch that the data directory had reached when the node first restarted after its last admission to the
+    /// cluster. An old copy of the directory has an older epoch.
     pub epoch: Epoch,
     /// The boot id of each start since the node last recorded its admission to the cluster. Includes the current start.
     /// An empty list means that the data directory is assumed to be up to date.
@@ -32,9 +32,9 @@ pub struct BootIds {
 impl BootIds {
     /// Whether the data directory is up to date, and not a restored copy.
     ///
-    /// `boot_id` identifies the node's last admitted start. `drained` is the last epoch that the node reported to
-    /// tombstone GC. A node can report epoch E only when it has reached epoch E + 2. So the directory must have reached
-    /// `drained + 2`.
+    /// `boot_id` identifies the node's last start that the cluster admitted. `drained` is the epoch up to which the
+    /// node has reported its writes as finished, for tombstone GC. A node sends that report at least two epochs later.
+    /// So an up-to-date directory has reached epoch `drained + 2`.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds
@@ -143,7 +143,7 @@ impl State {
         others.filter_map(|(other, there)| Some((*other, addresses.shared_with(&there.addresses)?))).collect()
     }
 
-    /// Clears the addresses of these members. Each of them reports new addresses when it is admitted again.
+    /// Clears the network addresses of the members in `moved`. Such a member reports new addresses when it rejoins.
     fn forget_addresses(&mut self, moved: &[NodeId]) {
         for node in moved {
             if let Some(member) = self.members.get_mut(node) {

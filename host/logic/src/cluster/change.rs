@@ -38,7 +38,7 @@ pub enum ChangeRequest {
     Replace {
         /// The dead member.
         gone: NodeId,
-        /// The joining member.
+        /// The joining member that replaces the dead member.
         by: NodeId,
         /// Whether the operator has confirmed that the replaced member is dead.
         dead: bool,
@@ -62,7 +62,7 @@ pub enum ChangeRequest {
 pub struct Change {
     /// Sequence number of this ring or replication change, starting at 1.
     pub id: u64,
-    /// The epoch in which the change began.
+    /// The epoch in which this ring or replication change began.
     pub began: Epoch,
     /// The ring after the change.
     pub next: Ring,
@@ -73,11 +73,11 @@ pub struct Change {
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
     /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
-    /// The epoch at which the switch of reads to new owners was complete. From this epoch on, an owner refuses reads
-    /// that may still have been routed to the old owners.
+    /// The epoch at which all reads had switched to the new owners. From this epoch on, owners refuse reads from
+    /// coordinators that may not know of the switch.
     pub closing: Option<Epoch>,
-    /// The members that are known to have stopped serving reads as old owners. Each has reported that it applied the
-    /// switch to the new owners, or was already dead when this ring or replication change began.
+    /// The members that no longer serve reads of partitions that have moved to other owners. A member is added when it
+    /// confirms that reads have switched to the new owners. Members that were dead before the move began are included.
     pub seen: BTreeSet<NodeId>,
 }
 
@@ -97,7 +97,8 @@ pub struct Owners<'a> {
     pub read: &'a [NodeId],
     /// The owners in the current ring. A write needs a quorum among them.
     pub old: &'a [NodeId],
-    /// The partition's owners after the running ring or replication change, if any. A write needs their quorum too.
+    /// The partition's future owners, while the ring or the keyspace's N, R or W is changing. A write then needs a
+    /// quorum of these owners as well as of the current owners.
     pub next: Option<&'a [NodeId]>,
     /// The number of owners that must answer a read (R).
     pub r: u8,
@@ -452,8 +453,8 @@ impl State {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // Changing N, R or W leaves the ring as it is, so a leaving member is still an owner and must fetch its
-                // partitions. Stop waiting only for dead owners.
+                // Stop waiting for dead owners to fetch their partitions. Keep waiting for leaving members: a change of
+                // N, R or W does not alter the ring, so they remain owners.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -467,8 +468,8 @@ impl State {
             if !change.waits.is_empty() && !hopeless {
                 return;
             }
-            // Make owners refuse reads that may still have been routed to the old owners. That takes two epochs,
-            // because owners also accept requests from the previous epoch.
+            // Advance the epoch, so that owners refuse reads from coordinators that still route to the old owners.
+            // Advance by two, because owners also accept requests from the previous epoch.
             self.epoch.0 += 2;
             change.closing = Some(self.epoch);
             if hopeless {
@@ -493,9 +494,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // An old owner may still serve reads even though it was declared dead during this ring or replication
-                // change. So keep counting it as unconfirmed. But if all unconfirmed owners are declared dead, trust
-                // the operator and stop waiting.
+                // An old owner that has not confirmed the switch to the new owners may still serve reads. That holds
+                // even if the operator has since declared that owner dead. Stop waiting for such owners only if all of
+                // them are declared dead.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

@@ -46,7 +46,7 @@ impl State {
         self.copies(id).map_or(0, |(now, next)| now.n.max(next.n))
     }
 
-    /// The larger of the current and the next N, for each keyspace.
+    /// Lists each keyspace with its replication factor N. While N is changing, gives the larger of the old and new N.
     pub fn all_copies_max(&self) -> impl Iterator<Item = (KeyspaceId, u8)> + '_ {
         self.keyspaces.keys().map(|id| (*id, self.copies_max(*id)))
     }
@@ -113,7 +113,8 @@ impl State {
         Self::gainers(copies, owners).any(|gainer| gainer == node)
     }
 
-    /// Whether a keyspace can switch to the N, R and W in `wanted` immediately, without a coordinated transition.
+    /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. That is safe if no change of these
+    /// settings is running, N stays the same, and neither R nor W rises.
     #[must_use]
     pub fn applies_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
@@ -133,10 +134,11 @@ impl State {
         }
     }
 
-    /// Cancels a running increase of a keyspace's R or W when the operator takes it back. That is the case if the new
-    /// request (`wanted`) is at or below the original R and W.
+    /// Cancels a running increase of a keyspace's R or W, if the operator now requests (`wanted`) at most the original
+    /// R and W.
     ///
-    /// Every read and write has met at least the original quorums. So cancelling is safe even while members are down.
+    /// Cancelling is safe even while members are down, because every read and write so far has met the original
+    /// quorums.
     fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -206,12 +208,12 @@ impl State {
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
         let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
-        // Make owners refuse requests from coordinators that know only the old N, R and W. That takes two epochs,
-        // because owners also accept requests from the previous epoch.
+        // Advance the epoch, so that owners refuse requests from coordinators that know only the old N, R and W.
+        // Advance by two, because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Dead members need not confirm the new N, R and W. Any node that has applied this log entry already ignores
-        // them.
+        // Don't wait for dead members to confirm the new N, R and W. A node that knows the new settings also knows that
+        // those members are dead, and ignores them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);

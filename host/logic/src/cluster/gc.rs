@@ -17,16 +17,16 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of tombstone GC reports kept per member. GC uses the epoch that the slowest member has reported. For the
-/// faster members, it must look up their older reports for that epoch.
+/// Number of tombstone GC reports kept per member. Each report names an epoch up to which the member's writes have
+/// finished. GC advances only to the slowest member's epoch, so it needs the older reports of faster members.
 const DRAINED_KEPT: usize = 4;
-/// Number of recent candidate GC watermarks to keep. A candidate becomes a partition's watermark once all owners report
-/// being in sync up to its epoch, and such reports may arrive late.
+/// Number of recent epochs that are kept as candidates for a partition's tombstone GC watermark. The watermark advances
+/// to an epoch once all owners report being in sync up to that epoch. Such reports may arrive late.
 const CLOSINGS_KEPT: usize = 16;
 /// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
 
-/// A bound for tombstone GC: an epoch, and a clock below all timestamps of later epochs.
+/// A limit for tombstone GC, made of an epoch and a timestamp. Every write from a later epoch has a higher timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Watermark {
     /// The last epoch that the watermark covers.
@@ -71,16 +71,16 @@ pub enum Awaited {
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// A partition has moved, and tombstone GC is waiting for these nodes, which are its old and new owners. Each node
-    /// must report that it stores only data that it owns.
+    /// Tombstone GC is waiting for these old and new owners of a moved partition. Each must report that it has deleted
+    /// all data that it does not own.
     Leftovers(Vec<NodeId>),
     /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The upper limit for the GC watermarks of all partitions. All members have finished their writes and hints up to
-    /// this limit's epoch. Owners refuse delayed writes from that epoch or earlier.
+    /// The latest epoch up to which all members have finished their writes and hints, as a tombstone GC watermark. No
+    /// partition's watermark can pass this one. Owners refuse delayed writes from this epoch or earlier.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -135,9 +135,9 @@ impl State {
         self.owners(partition, self.widest())
     }
 
-    /// Whether a running change affects the partition. A change of any keyspace's N, R or W affects all partitions. A
-    /// ring change affects the partition if its owners or their order change. The order matters because a future
-    /// keyspace would use the first N owners.
+    /// Whether the partition is affected by a running change of the ring or of replication settings. A change of any
+    /// keyspace's N, R or W affects all partitions. A ring change affects the partition if its list of owners changes.
+    /// Even a reordering counts, because each keyspace, including a future one, uses the first N owners in the list.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -261,8 +261,9 @@ impl State {
         Ok(())
     }
 
-    /// Suspends tombstone GC for the partitions that begin to move. The owners must report again that they are in sync.
-    /// All old and new owners must also report that they store only data that they own.
+    /// Suspends tombstone GC for the partitions that begin to move. GC resumes after two kinds of reports. The owners
+    /// must report again that they are in sync. All old and new owners must report that they have deleted the data that
+    /// they don't own.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
             let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -272,8 +273,8 @@ impl State {
         }
     }
 
-    /// Advances the epoch up to which owners refuse delayed writes, as tombstone GC requires. Picks the latest epoch up
-    /// to which all living members have finished their writes and hints. Runs after every log entry.
+    /// Finds the latest epoch up to which all living members have finished their writes and hints. From then on, owners
+    /// refuse delayed writes from that epoch or earlier, which tombstone GC requires. Runs after every log entry.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -283,8 +284,9 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Compute a lower bound for all timestamps assigned after `epoch`. Use only members' reports up to `epoch`. The
-        // clock in a later report may be too high to be such a bound.
+        // Compute a lower bound for all timestamps assigned after `epoch`, from the clocks that the members have
+        // reported. Skip reports for later epochs: a member may have assigned timestamps below the clock in such a
+        // report.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

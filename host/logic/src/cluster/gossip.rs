@@ -31,9 +31,11 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// When a direct probe times out, `fanout + EXTRA_PROBERS` members probe the target indirectly. This costs nothing
-/// while direct probes succeed. Under packet loss, each extra prober makes a false suspicion five times rarer. That
-/// matters in large clusters, because every suspicion is gossiped to all members.
+/// When a direct SWIM probe times out, other members probe the target indirectly. Their number is the gossip fanout
+/// plus this constant.
+///
+/// Extra probers cost nothing while direct probes succeed. Under packet loss, each one makes a false suspicion five
+/// times rarer. That matters in large clusters, because every suspicion is gossiped to all members.
 const EXTRA_PROBERS: usize = 2;
 
 /// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
@@ -111,10 +113,10 @@ impl GossipSettings {
 /// Why a gossip datagram was dropped. A dropped datagram has no effect on the failure detector.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Dropped {
-    /// The sender, or the node that an indirect probe names, is not a member.
+    /// The datagram's sender is not a member, or the datagram is an indirect probe that names a non-member.
     #[error("it is from or about a node that is not a member")]
     Stranger,
-    /// The sender's incarnation is outdated, because the sender has restarted.
+    /// The datagram was sent before its sender's latest restart, so it has an outdated incarnation.
     #[error("its sender has restarted since")]
     Stale,
     /// The sender's incarnation is newer than the one in this node's epoch log.
@@ -170,7 +172,8 @@ pub struct Membership {
     /// The apparently dead member that this node tried to contact last. The next round continues after that member.
     announced: NodeId,
     announce_us: u64,
-    /// If a timer is overdue by more than this many microseconds, this process counts as having been paused.
+    /// The threshold for detecting that this process was paused: a timer is overdue by more than this many
+    /// microseconds.
     pause_min_us: u64,
     /// Total time that this process was paused. The failure detector excludes this time when it measures timeouts.
     paused_us: u64,
@@ -270,7 +273,8 @@ impl Membership {
                 if id.node == me.node { *id == me } else { is_current(roster, id) }
             });
         }
-        // Encode the filtered datagram again, so that foca reads exactly what was validated.
+        // Invalid membership updates have been removed from the datagram. Encode it again, so that the SWIM library
+        // (foca) reads only validated data.
         let mut checked = core::mem::take(&mut self.scratch);
         let written = datagram.write(&mut checked).is_ok();
         let taken =
@@ -365,8 +369,8 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// The highest rejoin counter (`renewal`) that the datagram contains for this node. Counters of this node's other
-    /// incarnations are ignored.
+    /// Returns the highest rejoin counter that the datagram attributes to this node's current incarnation. A node
+    /// increments that counter (`renewal`) to rejoin after gossip has declared the node down.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -377,8 +381,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Raises this node's rejoin counter above `renewal`, a false value that another member has gossiped. Members trust
-    /// the highest counter that they have seen. They would ignore this node's messages while its counter is lower.
+    /// Raises this node's rejoin counter above `renewal`. Another member has wrongly gossiped that value as this node's
+    /// counter. Members trust the highest counter that they have seen, and would ignore messages with a lower counter.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -402,8 +406,8 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// The identity under which to address a member: the last identity that this node saw in gossip. Its rejoin counter
-    /// may be wrong, but the member can correct that when it receives the message.
+    /// Returns the SWIM identity to put in a message to a member. Prefers the identity last seen in gossip. If the
+    /// identity's rejoin counter is wrong, the member can correct the counter when the message arrives.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -473,7 +477,8 @@ impl foca::Runtime<Identity> for FocaRuntime<'_> {
         match notification {
             Notification::MemberUp(id) => drop(self.alive.insert(id.node)),
             Notification::MemberDown(id) => drop(self.alive.remove(&id.node)),
-            // Ignore a member's change of identity. A change of its liveness arrives as `MemberUp` or `MemberDown`.
+            // Ignore the notification that a member has a new SWIM identity. If the member also went up or down, a
+            // separate notification reports that.
             Notification::Rename(..)
             // Ignore notifications about this node. If others declare it down, it keeps running and rejoins.
             | Notification::Active | Notification::Idle | Notification::Defunct | Notification::Rejoin(_) => {}

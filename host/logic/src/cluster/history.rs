@@ -1,4 +1,4 @@
-//! The latest changes of the epoch log, with their time and author: what `mks epoch` shows.
+//! The history of recent configuration changes, each with its time and author. The command `mks epoch` prints it.
 
 use super::change::ChangeRequest;
 use super::{Copies, Entry, NAME_BYTES_MAX, Refusal, State};
@@ -16,10 +16,10 @@ pub const HISTORY_MAX: usize = 256;
 /// searches stored events for it.
 const PERIODIC: &str = "periodic change of the epoch";
 
-/// One change in the history of the epoch log.
+/// One configuration change in the cluster's history.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// The epoch after this event.
+    /// The cluster's epoch right after this configuration change.
     pub epoch: Epoch,
     /// Time of the request by the proposer's clock, in Unix milliseconds. Zero if unknown.
     pub at_ms: u64,
@@ -91,8 +91,8 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::Confirm { .. } | Self::Rid { .. } | Self::DropsApplied { .. } => return None,
-            // `State::plugin_history_text` describes plugin entries, because that needs the plugin's name from the
-            // state.
+            // Log entries about plugins get their history text from `State::plugin_history_text`, which can look up the
+            // plugin's name.
             Self::InstallPlugin { .. }
             | Self::HoldPlugin { .. }
             | Self::RemovePlugin { .. }
@@ -120,8 +120,8 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Estimates the time since `epoch` by counting the periodic epoch advances since then. If the history no longer
-    /// reaches back to `epoch`, each missing epoch counts as one periodic advance.
+    /// Estimates the time since `epoch`. The epoch also advances on a timer, and the result is the number of those
+    /// periodic advances. Epochs that are too old to be in the event history count as one periodic advance each.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -133,8 +133,8 @@ impl State {
     /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // Find the history event for the node's departure. Its epoch is one higher than the epoch in `removed`. For a
-        // dead node, the search may find the following event instead.
+        // Find the history event for the node's departure. That event is one epoch after the recorded epoch of the
+        // node's removal. For a dead node, the search may find the next event instead.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is

@@ -57,7 +57,7 @@ pub use voters::VOTERS_MAX;
 
 /// Maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = CANDIDATES_MAX;
-/// Maximum number of keyspaces. Each keyspace costs every node some resources, and is part of every snapshot.
+/// Maximum number of keyspaces. Each keyspace uses resources on every node, and enlarges every Raft snapshot.
 pub const KEYSPACES_MAX: usize = 256;
 /// Maximum length of the name of a keyspace, a resolver or a zone, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
@@ -181,7 +181,8 @@ pub enum Entry {
     /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
     /// it.
     Begin {
-        /// The value of the counter [`State::requested_changes`] when the leader computed this ring.
+        /// The number of requests for a new ring ([`State::requested_changes`]) that had been made when the leader
+        /// computed this ring.
         requested_changes: u64,
         ring: Ring,
     },
@@ -243,19 +244,19 @@ pub enum Entry {
         node: NodeId,
         /// The incarnation of the reporting node. A report from before a restart is refused.
         incarnation: Incarnation,
-        /// The member has finished all writes and hints up to this watermark's epoch. The watermark's clock is a lower
-        /// bound for the member's timestamps in later epochs.
+        /// The watermark has an epoch and a timestamp. The member has finished all writes and hints up to that epoch.
+        /// In later epochs, the member assigns only higher timestamps.
         watermark: Watermark,
     },
     /// An owner reports to tombstone GC that it is in sync with the other owners of these partitions. It has all their
     /// records up to the epoch `closed`.
     Confirm {
         node: NodeId,
-        /// The epoch up to which the partitions are in sync. Writes from this epoch were already being refused when the
-        /// owner compared its data with the other owners.
+        /// The epoch up to which the partitions' owners are in sync. Owners already refused new writes from this epoch
+        /// when the reporting owner compared its data with theirs.
         closed: Epoch,
-        /// The counter of ring and replication changes ([`State::changes`]) at the time of the owner's data comparison.
-        /// If the counter has risen since, this report is outdated and is refused.
+        /// The number of ring and replication changes ([`State::changes`]) that had begun when the owner compared its
+        /// data with the other owners. The report is refused if another change has begun since.
         changes: u64,
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
@@ -282,7 +283,8 @@ pub enum Entry {
         /// refused if another change has begun since.
         changes: u64,
     },
-    /// Like [`Entry::AlterKeyspace`], but valid only if the operator's dry run is still current.
+    /// Alters a keyspace like [`Entry::AlterKeyspace`], but only if the epoch has not changed since the operator's dry
+    /// run.
     AlterPlanned {
         keyspace: Keyspace,
         /// The epoch of the operator's dry run. The entry is refused if the epoch has changed since.
@@ -303,8 +305,8 @@ pub enum Entry {
         /// The epoch of the dry run that the operator saw, if any. The entry is refused if the epoch has changed since.
         seen: Option<Epoch>,
     },
-    /// Quarantines a plugin that failed too often. The plugin's first such quarantine is temporary. From
-    /// [`PAUSE_LEVEL`] on, nodes propose this instead of [`Entry::QuarantinePlugin`].
+    /// Quarantines a plugin that failed too often. The first quarantine of a plugin is temporary. Once the cluster has
+    /// the feature level [`PAUSE_LEVEL`], nodes propose this entry instead of [`Entry::QuarantinePlugin`].
     PausePlugin {
         plugin: ResolverHash,
         /// The member on which the plugin failed.

@@ -64,8 +64,8 @@ impl Copies {
     /// and W may only stay or decrease.
     ///
     /// Raising W needs coordination, because earlier writes may be on fewer than W owners. Raising R needs
-    /// coordination, because a lagging node still reads with the old R. That node would miss writes if W were lowered
-    /// next.
+    /// coordination, because a node may keep using the old, smaller R for a while. If W were then lowered, that node's
+    /// read quorums could miss acknowledged writes.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
@@ -83,7 +83,7 @@ pub struct Addresses {
     pub http: String,
 }
 
-/// An entry of the member list.
+/// A node that belongs to the cluster, as recorded in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
     /// Random id of the data directory, chosen at its creation. A node id never moves to another directory.
@@ -119,7 +119,7 @@ pub struct Keyspace {
     pub ttl_ms: u64,
     /// Human-readable name of the resolver: a built-in name, or `name@version` of a plugin.
     pub resolver: String,
-    /// Content hash that identifies the resolver.
+    /// The content hash that identifies the keyspace's conflict resolver.
     pub resolver_hash: ResolverHash,
     /// Whether the keyspace keeps siblings ([`Policy::causal`]). Fixed at creation, as it changes how dots are formed.
     pub causal: bool,
@@ -193,15 +193,16 @@ impl Keyspace {
         if self.typed() && (!self.causal || ttl_ms != 0) {
             return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
         }
-        // A client replaces siblings by writing the merged value back with a causal context. Only causal keyspaces have
-        // such contexts.
+        // A resolver that merges on read needs a causal keyspace. The client replaces the siblings by writing the
+        // merged value back with a causal context, and other keyspaces have no such context.
         if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
             ));
         }
-        // A resolver that merges on write can't have a TTL: an expired value would still take part in later conflicts.
+        // A keyspace whose resolver merges values on write can't have a TTL. An expired value could still win a later
+        // conflict, or be merged into a new value.
         if self.role == Role::WriteMerger && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \

@@ -36,7 +36,7 @@ pub struct Plugin {
     pub holders: BTreeSet<NodeId>,
     /// The epoch from which keyspaces may use the plugin. `None` until all living members have fetched the plugin.
     pub armed: Option<Epoch>,
-    /// Present while the plugin is stopped on all nodes because of a failure.
+    /// Set while the plugin is in quarantine: it has failed, and no node runs it.
     pub quarantine: Option<Quarantine>,
 }
 
@@ -239,17 +239,17 @@ impl State {
         Ok(())
     }
 
-    /// Returns a copy of a keyspace definition whose `quarantined` flag shows whether its plugin is in quarantine. The
-    /// flag in the given definition is ignored.
+    /// Returns a copy of a keyspace definition with an up-to-date `quarantined` flag. The flag is true if the
+    /// keyspace's plugin is in quarantine.
     pub(super) fn with_quarantine_flag(&self, keyspace: &Keyspace) -> Keyspace {
         let plugin = self.plugins.get(&keyspace.resolver_hash);
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
 
-    /// Lets keyspaces use each plugin that all living members have fetched. Returns the names of the plugins that
-    /// became usable.
+    /// Marks a plugin as usable by keyspaces once all living members have fetched it. Returns the names of the newly
+    /// usable plugins.
     ///
-    /// A plugin becomes usable when the last member that lacked the plugin either fetches it or leaves the cluster.
+    /// A plugin can also become usable because the last member without the plugin has left the cluster.
     pub(super) fn arm_plugins(&mut self) -> Vec<String> {
         let gone = |plugin: &Plugin| plugin.holders.iter().any(|node| !self.members.contains_key(node));
         if self.plugins.values().any(gone) {

@@ -85,7 +85,7 @@ pub enum Refusal {
     PluginQuarantined {
         /// The plugin's `name@version`.
         plugin: String,
-        /// The failure that caused the quarantine.
+        /// The plugin failure that caused the quarantine.
         reason: String,
     },
     /// The author of an access control change lost the right to manage users before the change was applied.
@@ -100,7 +100,7 @@ pub enum Refusal {
     )]
     NameHeld {
         keyspace: String,
-        /// The members that have not yet applied the drop of the old keyspace.
+        /// The members that have not yet applied the log entry that dropped the previous keyspace of this name.
         waits: Vec<NodeId>,
     },
 }

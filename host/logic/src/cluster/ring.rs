@@ -48,7 +48,8 @@ use share::Layout;
 /// cluster are unusual. Every node stores the ring, and a sixth owner would make the ring 20% larger.
 pub const RING_WIDTH_MAX: u8 = 5;
 
-/// A ring has at most 2^14 partitions. Each of 1,000 nodes then owns about 80 of them, and the ring stays under 1 MiB.
+/// A ring has at most 2^14 partitions. With 1,000 nodes and five owners per partition, each node then owns about 80
+/// partitions. The ring stays under 1 MiB.
 pub const PARTITION_BITS_MAX: u8 = 14;
 
 /// Maximum number of nodes in a ring.

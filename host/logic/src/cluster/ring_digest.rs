@@ -13,7 +13,8 @@ impl State {
     /// Hashes the current and the next ring, and N, R and W of all keyspaces. This reads both rings completely, so call
     /// it once per epoch and never per request.
     ///
-    /// Cutovers are not included, because they happen within an epoch and nodes apply them at different times.
+    /// The hash omits which moving partitions are already read from their new owners. That changes within an epoch, and
+    /// at different times on different nodes.
     #[must_use]
     pub fn ring_digest(&self) -> RingDigest {
         let next = self.change.as_ref().map(|change| &change.next);

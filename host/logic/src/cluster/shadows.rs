@@ -12,7 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The trial of a candidate plugin beside the resolver of a keyspace.
+/// A resolver trial: a candidate plugin runs on a keyspace's conflicts, but its results are not applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shadow {
     /// The resolver that decides the keyspace's conflicts.

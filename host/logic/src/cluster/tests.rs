@@ -433,7 +433,8 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // If the leader has a log entry to propose, apply that entry instead of the randomly generated one.
+            // If the cluster is ready to form or to change its ring, apply the log entry for that step instead of the
+            // random entry.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");

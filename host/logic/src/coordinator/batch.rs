@@ -11,13 +11,13 @@ pub struct BatchOp {
 }
 
 impl BatchOp {
-    /// A batch of `items` writes.
     #[must_use]
     pub fn new(items: usize) -> Self {
         Self { replies: alloc::vec![None; items], pending: items }
     }
 
-    /// Records the reply of one item. Returns the reply of the whole batch once all items have replied.
+    /// Records the reply to one write of the batch. Once all writes have a reply, returns the reply for the whole
+    /// batch.
     pub fn replied(&mut self, item: u32, reply: Reply) -> Option<Reply> {
         let slot = self.replies.get_mut(item as usize)?;
         if slot.is_none() {

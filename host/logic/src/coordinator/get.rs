@@ -47,8 +47,8 @@ struct Owner {
 }
 
 impl Owner {
-    /// Returns the record digest that the owner has reported, if any. Returns `None` while the coordinator still awaits
-    /// this owner's full record, which allows a more precise read repair.
+    /// Returns the digest of this owner's record, if the owner has answered. Returns `None` while a request for the
+    /// full record is pending. Read repair should wait for that record, which shows exactly what the owner lacks.
     fn reported_digest(&self) -> Option<u64> {
         match self.response {
             Response::Record(digest, _) => Some(digest),
@@ -57,12 +57,13 @@ impl Owner {
         }
     }
 
-    /// Returns the read repair for this owner: the versions of `merged` that it lacks, and the superseded dots. An
-    /// owner that differs only by having extra versions gets all of `merged`, so that its resolver runs again.
+    /// Returns what read repair must send to this owner: the versions that it lacks from the record `merged`, and the
+    /// dots (ids) of superseded versions. An owner that only has extra versions gets all of `merged`, so that its
+    /// resolver runs again.
     ///
-    /// Each version is sent in its own message, and messages can be lost. If each message carried the superseded dots,
-    /// the owner could delete the predecessors of a version that never arrives. So the dots are sent only when at most
-    /// one version is missing, possibly by a later read.
+    /// The superseded dots make the owner delete old versions. But each new version travels in its own message, which
+    /// can be lost. The owner could then delete a version whose replacement never arrives. So the dots are omitted if
+    /// more than one version is missing. A later read can send them.
     fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
         let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
@@ -71,7 +72,7 @@ impl Owner {
         (if missing.is_empty() { all.to_vec() } else { missing }, superseded)
     }
 
-    /// The digest of the full record that this owner returned, if any.
+    /// If this owner has returned its full record, and not just a digest, returns the digest of that record.
     fn record_digest(&self) -> Option<u64> {
         match self.response {
             Response::Record(digest, _) => Some(digest),
@@ -111,9 +112,9 @@ pub struct Repair {
     pub owner: NodeId,
     /// Whether the owner has no record of the key.
     pub absent: bool,
-    /// The versions that the owner must merge unchanged. They are existing writes, so they keep their timestamps.
+    /// The versions that read repair sends to the owner. They are not new writes, so they keep their timestamps.
     pub versions: Vec<Version>,
-    /// The dots that `versions` supersede.
+    /// The dots (ids) of the older versions that the repaired versions replace.
     pub superseded: Context,
 }
 
@@ -122,7 +123,7 @@ pub struct Repair {
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// Send these read requests.
+    /// The coordinator must send a request to each of these owners, for either the record or its digest.
     Ask(Vec<(NodeId, Want)>),
     /// Send this reply to the client.
     Done(Reply),
@@ -157,7 +158,7 @@ impl ReadOp {
         }
     }
 
-    /// Requires answers from distinct zones, and queries more owners if necessary.
+    /// Makes the read quorum span the number of zones that `spread` requires. Queries more owners if necessary.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         let mut op = Self { spread, ..self };
@@ -170,7 +171,7 @@ impl ReadOp {
         op
     }
 
-    /// Sets the start time and the epoch of the read.
+    /// Records when the read began, as a monotonic time and a cluster epoch.
     #[must_use]
     pub fn began(self, began: (MonoUs, Epoch)) -> Self {
         Self { began, ..self }
@@ -201,7 +202,7 @@ impl ReadOp {
         Self { timestamp_min, ..self }
     }
 
-    /// The minimum timestamp of the version that the read may return, as required by the client's session token.
+    /// The read must not return a version with a timestamp below this one. The client's session token sets the limit.
     #[must_use]
     pub const fn timestamp_min(&self) -> Hlc {
         self.timestamp_min
@@ -223,13 +224,14 @@ impl ReadOp {
         (self.quorum, self.spread.zones_min)
     }
 
-    /// Whether the read has exactly these owners, in any order.
+    /// Whether this read uses exactly the nodes in `owners` as the key's owners, in any order.
     #[must_use]
     pub fn is_for(&self, owners: &[NodeId]) -> bool {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
     }
 
-    /// The start time and the epoch of the read. Its owners and quorum are those of that epoch.
+    /// Returns the time and the cluster epoch at which the read began. The read uses the owners and the R of that
+    /// epoch.
     #[must_use]
     pub fn begun(&self) -> (MonoUs, Epoch) {
         self.began
@@ -294,7 +296,7 @@ impl ReadOp {
         }
     }
 
-    /// Queries all remaining owners, because the answers are slow.
+    /// Hedges a slow read: queries all owners that have not been queried yet.
     pub fn hedge(&mut self) -> Next {
         self.ask(true)
     }
@@ -337,8 +339,9 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
-            // Keep at least one request for the full record in flight. A hedged read sends a second such request. A
-            // fast digest reply does not prove that an owner's disk is fast, because digests may come from a cache.
+            // No owner has returned the full record yet, so keep a request for it in flight. When hedging, request the
+            // record from a second owner, even if digests have arrived quickly. Digests may come from a cache, so they
+            // don't show that an owner's disk is fast.
             if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
                 let known = self
                     .owners
@@ -350,7 +353,8 @@ impl ReadOp {
                 }
             }
         } else {
-            // Request the record of each owner whose digest matches no returned record.
+            // If an owner's digest differs from the digests of all full records received so far, request that owner's
+            // full record.
             let mismatched = |o: &&mut Owner| matches!(o.response, Response::Digest(d) if !held.contains(&d));
             self.owners
                 .iter_mut()

@@ -1,12 +1,12 @@
 //! Estimates the 99th percentile of recent latencies with a decaying logarithmic histogram of a few hundred bytes.
 
-/// Four buckets for each power of two, up to 2^33 microseconds.
+/// Number of buckets in the latency histogram: four for each power of two, up to 2^33 microseconds.
 const BUCKETS: usize = 128;
-/// When the histogram has this many samples, all counts are halved.
+/// When the latency histogram has this many samples, all its counts are halved, so that old samples fade.
 const DECAY_AT: u32 = 2_048;
-/// The minimum number of samples for an estimate.
+/// The 99th percentile of latency is estimated only once there are this many samples.
 const SAMPLES_MIN: u32 = 200;
-/// The percentile is recomputed after this many samples.
+/// The 99th percentile of latency is recomputed each time this many new samples have arrived.
 const REFRESH_EVERY: u32 = 32;
 
 /// A histogram of recent latencies, in which older samples decay exponentially.
@@ -60,7 +60,8 @@ impl Latencies {
 
     fn quantile(&self) -> u64 {
         let mut left = u64::from(self.total).div_ceil(100);
-        // Walk down from the slowest bucket until 1% of the samples is covered.
+        // Find the histogram bucket of the 99th percentile: add up counts from the highest latency down, until they
+        // reach 1% of all samples.
         for (i, count) in self.counts.iter().enumerate().rev() {
             let count = u64::from(*count);
             if count >= left {
@@ -84,7 +85,8 @@ mod tests {
             prop_assert!(us < end && end <= us + us / 4 + 1, "{us} {end}");
         }
 
-        /// Compares the estimate with the exact percentile of a sorted list.
+        /// Compares the histogram's estimate of the 99th percentile with the exact value, computed by sorting the
+        /// samples.
         #[test]
         fn the_estimate_is_at_most_a_quarter_too_high(mut times in prop::collection::vec(4u64..1 << 30, 256..1_024)) {
             let mut latencies = Latencies::default();

@@ -25,7 +25,7 @@ use bytes::Bytes;
 /// Maximum number of quorum reads that fill one page of results. A page may be short if many keys are deleted or
 /// expired.
 const ROUNDS_MAX: u32 = 16;
-/// Maximum number of records per quorum read of a key range. Applies only if each record needs a plugin call.
+/// Maximum number of records that one quorum read of a key range fetches, if a plugin must process each record.
 const PLUGIN_RECORDS_MAX: u32 = 100;
 
 /// What one owner has returned to the coordinator of a range read so far.
@@ -54,7 +54,7 @@ pub enum Watched {
     Existing,
     /// Selects the keys that were written or deleted after the given epoch.
     After(Epoch),
-    /// Selects the listed engine keys, whether they exist or not. The list is sorted.
+    /// Selects only these keys, whether they exist or not. The keys are sorted, and encoded as in the storage engine.
     Keys(Vec<Bytes>),
 }
 
@@ -79,7 +79,8 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// The state of a range read that waits for a plugin: the keys to process, and the key at which the read stopped.
+    /// Set while the range read waits for the keyspace's plugin. Holds the keys whose values the plugin must process,
+    /// and the key at which reading stopped.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
@@ -87,7 +88,8 @@ pub struct ListOp {
 #[derive(Clone, Debug)]
 pub struct Found {
     pub engine_key: Bytes,
-    /// The key and its values in the form for the client. The keyspace's plugin has not processed the values yet.
+    /// The key and its values, as an item of the client's result. The keyspace's plugin may still have to process the
+    /// values.
     pub listed: Listed,
 }
 
@@ -109,14 +111,15 @@ pub enum Next {
     Wait,
     /// Send these page requests.
     Ask(Vec<(NodeId, PageAsk)>),
-    /// R owners have answered. Get the result from [`ListOp::interval`].
+    /// The read quorum has answered. [`ListOp::interval`] returns the merged records.
     Read,
     /// The quorum can't be reached. Fail the request with this error.
     Lost(OpError),
 }
 
 impl ListOp {
-    /// Creates a page read with the quorum `needed`. `owners` must be sorted by expected latency.
+    /// Starts a quorum read of one page of a key range. `needed` is the read quorum R. `owners` must be sorted by
+    /// expected latency.
     #[must_use]
     pub fn new(listing: Listing, owners: Vec<NodeId>, (needed, spread): (u8, Spread), policy: Policy) -> Self {
         let owner =
@@ -143,7 +146,7 @@ impl ListOp {
         }
     }
 
-    /// Sets the start time and the epoch of the read.
+    /// Records when the range read began, as a monotonic time and a cluster epoch.
     #[must_use]
     pub fn began(self, began: (MonoUs, Epoch)) -> Self {
         Self { began, ..self }
@@ -161,7 +164,7 @@ impl ListOp {
         Self { bytes_max, records_max, ..self }
     }
 
-    /// Excludes owners whose release does not support page reads.
+    /// Excludes the owners in `unable` from the read. They run an older release, which cannot serve paged range reads.
     #[must_use]
     pub fn without(mut self, unable: &[NodeId]) -> Self {
         for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
@@ -209,13 +212,14 @@ impl ListOp {
         (self.quorum, self.spread.zones_min)
     }
 
-    /// The start time and the epoch of the read. Its owners and quorum are those of that epoch.
+    /// Returns the time and the cluster epoch at which the read began. The read uses the owners and the R of that
+    /// epoch.
     #[must_use]
     pub const fn begun(&self) -> (MonoUs, Epoch) {
         self.began
     }
 
-    /// Whether the read has exactly these owners, in any order.
+    /// Whether this read uses exactly the nodes in `owners` as the partition's owners, in any order.
     #[must_use]
     pub fn is_for(&self, owners: &[NodeId]) -> bool {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
@@ -245,13 +249,14 @@ impl ListOp {
             None => span.clone(),
         };
         let wanted = if *show == Show::Count { u32::MAX } else { limit.saturating_sub(self.found.len() as u32) };
-        // Each round reads four times as many records as the previous round, to get past long runs of deleted keys.
+        // Filling a page can take several quorum reads. Quadruple the number of records with each read, to get past
+        // long runs of deleted keys.
         let wanted = wanted.max(1).saturating_mul(1 << (2 * self.rounds).min(16));
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // Allow the other owners the full limit, `records_max`. They may have many records that the first
-            // responding owner lacks.
+            // Once one owner has answered, let the other owners return the maximum number of records. They may have
+            // many records in the same key range that the first owner lacks.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -265,7 +270,7 @@ impl ListOp {
         let Some(at) = self.owners.iter().position(|owner| owner.node == node) else { return Next::Wait };
         self.owners[at].lost = false;
         match outcome {
-            // The caller restarts the read in the new epoch.
+            // The owner is in a newer epoch. Do nothing here, because the caller restarts the read in that epoch.
             PageOutcome::StaleEpoch { .. } => return Next::Wait,
             PageOutcome::Refused(refused) => {
                 self.refusals.insert(refused);
@@ -328,8 +333,8 @@ impl ListOp {
         }
     }
 
-    /// Queries enough owners for a quorum. At first, queries only one owner, whose answer sets the key range for the
-    /// others.
+    /// Sends the next requests of a range read. The first request goes to a single owner, whose answer fixes the key
+    /// range of the page. After that answer, enough other owners are queried for a quorum.
     fn ask(&mut self, one_more: bool) -> Next {
         let mut asks = Vec::new();
         let mut more = one_more;
@@ -399,7 +404,8 @@ impl ListOp {
         } else {
             record
         };
-        // Keep the tombstones if a resolver merges the values. That resolver also decides whether a delete wins.
+        // If the keyspace's resolver reads values, include the tombstones among the conflicting versions. The resolver
+        // decides whether a delete wins.
         let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
         let mut versions: Vec<Version> = record.versions().iter().filter(visible).cloned().collect();
@@ -426,7 +432,7 @@ impl ListOp {
         self.suspended.take()
     }
 
-    /// Whether the read waits only for the keyspace's plugin.
+    /// Whether the range read is paused while the keyspace's plugin processes the values that were read.
     #[must_use]
     pub const fn awaits_plugin(&self) -> bool {
         self.suspended.is_some()
@@ -471,7 +477,8 @@ impl ListOp {
                 break;
             }
         }
-        // Skip the remaining sort keys of the last partition key, which is already in the page.
+        // When only partition keys are listed, each must appear once. So continue after all sort keys of the last
+        // partition key in the page.
         if let (Some(last), Some(at)) = (last, &mut stop) {
             *at = last.max(at.clone());
         }

@@ -58,8 +58,8 @@ pub struct ReplicaSet {
     pub owner_sets: [u16; 2],
     /// The write quorum W: the number of acknowledgements needed from each owner set.
     pub needed: [u8; 2],
-    /// The acknowledgements that make the write's timestamp final: one count for the old owners, one for the new
-    /// owners.
+    /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
+    /// the old owners of a moving partition, and the second to its new owners.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -75,9 +75,9 @@ impl ReplicaSet {
         let owners = placement.all();
         let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // The ordering quorum is the number of owners that make a write's timestamp final. It is a majority, and
-        // overlaps every write quorum. So if an acknowledged write has a later timestamp, an owner in the ordering
-        // quorum reports that timestamp.
+        // Compute the number of acknowledgements after which retries must keep the write's timestamp. That many owners
+        // form a majority, and overlap every write quorum. So if an acknowledged write has a later timestamp, one of
+        // these owners reports it.
         let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -92,7 +92,7 @@ impl ReplicaSet {
 enum Stage {
     /// The version has no dot yet. The coordinator's own store must allocate one before any other owner gets the write.
     NeedsDot,
-    /// The local write that allocates the dot is in progress.
+    /// The coordinator is storing the write locally, which gives the write its dot (unique version id).
     AllocatingDot,
     /// The version is being sent to the owners. If an owner has a later timestamp, the coordinator chooses a new one.
     Replicating,
@@ -110,8 +110,9 @@ impl Stage {
 #[derive(Clone, Debug)]
 pub struct WriteOp {
     pub key: Key,
-    /// The version that the current attempt sends. In a causal keyspace, the dot's counter is zero until the
-    /// coordinator has stored the version locally. No other node gets the version before then.
+    /// The version of the value that the write's current attempt sends to the owners. In a causal keyspace, the
+    /// coordinator first stores the version locally, which allocates its dot. Until then, the dot's counter is zero and
+    /// nothing is sent.
     pub version: Version,
     /// The dots of the versions that this write replaces.
     pub superseded: Context,
@@ -130,16 +131,18 @@ pub struct WriteOp {
     pub sloppy: bool,
     /// The client's override of the keyspace's write quorum W.
     pub quorum: Option<u8>,
-    /// The digest of the coordinator's ring in the version's epoch. Owners compare it with their own.
+    /// A hash of the ring by which the coordinator routed this write. Each owner compares the hash with that of its own
+    /// ring for the same epoch.
     pub ring_digest: RingDigest,
     stage: Stage,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// The acknowledgements that make the write's timestamp final: one count for the old owners, one for the new
-    /// owners.
+    /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
+    /// the old owners of a moving partition, and the second to its new owners.
     ordering: [u8; 2],
-    /// The number of answers that rejected the current attempt's timestamp as stale. See [`MERGES_MAX`].
+    /// Counts the rejections of the current attempt's timestamp as stale. The coordinator resends the write unchanged
+    /// at most [`MERGES_MAX`] times.
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -164,7 +167,7 @@ pub enum Next {
     Merge,
     /// A node reported a later timestamp. Retry the write with a greater timestamp.
     Retimestamp {
-        /// The timestamp that the retry must exceed.
+        /// The retried write must have a timestamp greater than this.
         above: Hlc,
     },
     /// The answering node is in a later epoch. Retry the write when the coordinator has reached that epoch.
@@ -211,7 +214,7 @@ impl WriteOp {
         op
     }
 
-    /// Sets the owners and fallback nodes, and starts a new tally.
+    /// Sets the write's owners and fallback nodes, and resets the count of acknowledgements.
     fn set_replicas(&mut self, ReplicaSet { owners, owner_sets, needed, ordering, spread, fallbacks }: ReplicaSet) {
         self.tally = Tally::new(owners.len(), 0).joint(owner_sets, needed).spread(spread);
         let fallback = |(node, zone)| Fallback { node, zone, slot: None, answer: None };
@@ -222,19 +225,19 @@ impl WriteOp {
         (self.ordering, self.stale_answers) = (ordering, 0);
     }
 
-    /// Whether the timestamp of the write is final.
+    /// Whether the timestamp of the write is final, so that retries must keep it.
     ///
-    /// It is final once a majority of the owners, overlapping every write quorum, has stored the write. No write that
-    /// was acknowledged before this write began can then have a later timestamp. So a later timestamp belongs to a
-    /// newer write, whose client may have read this write. A retry with a greater timestamp would wrongly overwrite
-    /// that newer write.
+    /// The timestamp becomes final once the owners that stored the write form a majority and overlap every write
+    /// quorum. Any earlier acknowledged write with a higher timestamp would have been reported by then. So a higher
+    /// timestamp that appears afterwards belongs to a newer write, whose client may have read this write. Raising this
+    /// write's timestamp would wrongly overwrite that newer write.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.stage == Stage::Ordered
     }
 
-    /// Makes a retried write reuse the version of its earlier attempt. `ordered` is true if its timestamp may no longer
-    /// change.
+    /// Makes a retry send the same value, dot and timestamp (`version`) as an earlier attempt of the write. `ordered`
+    /// is true if that timestamp is final, so that no further retry may raise it.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
         self.version = version;
@@ -245,13 +248,13 @@ impl WriteOp {
         self.stage = Stage::AllocatingDot;
     }
 
-    /// Whether the local write that allocates the dot is in progress.
+    /// Whether the coordinator is storing the write locally, which gives the write its dot (unique version id).
     #[must_use]
     pub fn is_allocating_dot(&self) -> bool {
         self.stage == Stage::AllocatingDot
     }
 
-    /// The size of the key, the values and the context that the write holds in memory.
+    /// The bytes that this write holds in memory: its key, its values and its causal context.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let seen_bytes = |apply: &Apply| apply.seen.iter().map(Version::value_bytes).sum();
@@ -259,7 +262,8 @@ impl WriteOp {
         self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.superseded.bytes()
     }
 
-    /// Whether the write is addressed to exactly the old and the new owners in `replicas`.
+    /// Whether the write's owners are exactly those in `replicas`. While a partition moves, both its old and its new
+    /// owners must match.
     #[must_use]
     pub fn is_for(&self, replicas: &ReplicaSet) -> bool {
         self.owners == replicas.owners && self.owner_sets == replicas.owner_sets
@@ -290,8 +294,8 @@ impl WriteOp {
         }
     }
 
-    /// Whether an earlier attempt has already applied this data type operation. An error must then not claim that
-    /// nothing was written.
+    /// Whether an earlier attempt has already applied this CRDT operation. If so, a failure of this attempt must not
+    /// tell the client that nothing was written.
     #[must_use]
     pub fn is_already_applied(&self) -> bool {
         matches!(self.apply, Some(Apply { action: ApplyAction::Rewrite(_), .. }))
@@ -334,8 +338,8 @@ impl WriteOp {
         }
         // Assign fallback nodes to unavailable owners until the quorum is within reach.
         while !self.tally.suffices(slots, &spread) {
-            // While the partition moves, prefer to substitute for an owner that is in both the old and the new owner
-            // set.
+            // Choose the unavailable owner that a fallback node replaces next. While a partition moves, prefer a node
+            // that is both an old and a new owner, because its hint counts towards both quorums.
             let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0);
             let worth = |i: &usize| core::cmp::Reverse(self.tally.unmet_quorums(*i, slots, &spread));
             let slot = free.min_by_key(worth);
@@ -379,8 +383,8 @@ impl WriteOp {
     }
 
     /// Handles an owner's answer that arrives after the reply to the client. Returns true if the owner rejected the
-    /// write's timestamp or epoch. The caller must then resend the write as a repair, because owners check neither for
-    /// repairs.
+    /// write because of a stale timestamp or epoch. The caller must then resend the write as a repair message, which
+    /// owners accept without those two checks.
     pub fn answered_late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
         matches!(self.answered(owner, outcome), Next::Merge | Next::Retimestamp { .. } | Next::AwaitEpoch { .. })
     }
@@ -418,9 +422,9 @@ impl WriteOp {
                 return Next::Done(Err(self.no_dot_error(*refused)));
             }
             WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
-            // A rejection for a stale timestamp must not count as an acknowledgement. If a write with a later timestamp
-            // was acknowledged, some owner in every write quorum rejects this attempt. So a successful attempt has a
-            // later timestamp than all writes that were acknowledged before the attempt began.
+            // The owner has a later timestamp, so retry above it. Don't count this answer as an acknowledgement: the
+            // write must end up later than all writes that were acknowledged before it began. Write quorums overlap, so
+            // at least one owner reports each such write.
             WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
@@ -429,15 +433,17 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // Only non-causal keyspaces need a final timestamp. A causal keyspace orders versions by causal context.
+        // With enough acknowledgements, retries must keep the write's timestamp. Causal keyspaces skip this step,
+        // because they order versions by causal context.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
         self.next()
     }
 
-    /// Counts an owner's `StaleTimestamp` rejection. Returns whether to resend the write for merging, with its
-    /// timestamp unchanged. Owners of an older release reject every such resend, so [`MERGES_MAX`] limits the resends.
+    /// Counts an owner's rejection of the write's timestamp as stale. Returns true if the timestamp is final, and the
+    /// coordinator should resend the write unchanged. Owners that run an older release reject every such resend, so
+    /// there are at most [`MERGES_MAX`] resends.
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX
@@ -453,7 +459,8 @@ impl WriteOp {
                 self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // The fallback node rejected the hint: for safe tombstone GC, it accepts only timestamps above `latest`.
+            // The fallback node rejected the hint, because a timestamp at or below `latest` is too old for safe
+            // tombstone GC. Retry with a higher timestamp.
             WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }
@@ -491,8 +498,8 @@ impl WriteOp {
         Answer::Written { written: self.version.written, acks, hints, context }
     }
 
-    /// Starts a new attempt with another version and the key's current owners. Answers to the previous attempt no
-    /// longer count.
+    /// Starts a new attempt of the write, which sends `version` to the key's current owners. Answers to the previous
+    /// attempt no longer count.
     pub fn restart(&mut self, version: Version, replicas: ReplicaSet) {
         self.resume(version, false);
         self.set_replicas(replicas);
@@ -516,8 +523,8 @@ impl WriteOp {
     /// was written.
     fn no_dot_error(&self, refused: Refused) -> OpError {
         match refused {
-            // After a store failure, the write may be on disk with a dot. A retry on another owner would allocate a
-            // second dot.
+            // Don't report that nothing was written: after a storage failure, the write may be on disk. If the client
+            // retried through another owner, the same write would become a second version.
             Refused::Store | Refused::TooManySiblings => self.quorum_lost(),
             _ if self.is_already_applied() => self.quorum_lost(),
             refused => OpError::NoDot { refused: refused.to_string() },
@@ -545,7 +552,7 @@ impl WriteOp {
     }
 }
 
-/// Formats the reasons for refusals as a comma-separated list for an error message.
+/// Formats the reasons for which nodes refused a request, as a comma-separated list for an error message.
 #[must_use]
 pub fn reasons(refusals: &BTreeSet<Refused>) -> String {
     let mut out = String::new();

@@ -18,9 +18,10 @@ pub enum Right {
     Admin,
     /// The right to see the cluster's status, history and metrics.
     Observe,
-    /// The right to change the membership, and to start repairs and scrubs. Includes `Observe`.
+    /// The right to change the membership, and to start repairs and scrubs. Includes the right to see the cluster's
+    /// status.
     Operate,
-    /// The right to install, alter and remove plugins. Includes `Observe`.
+    /// The right to install, alter and remove plugins. Includes the right to see the cluster's status.
     Plugins,
     /// The right to read all keyspaces.
     Backup,
@@ -62,7 +63,7 @@ pub struct Grant {
     pub(super) pattern: String,
 }
 
-/// Whether a keyspace fits a pattern: its name, or a prefix of its name followed by `*`.
+/// Whether a keyspace's name matches `pattern`. A pattern is either an exact name, or a prefix followed by `*`.
 #[must_use]
 pub fn matches_pattern(pattern: &str, keyspace: &str) -> bool {
     pattern.strip_suffix('*').map_or_else(|| pattern == keyspace, |prefix| keyspace.starts_with(prefix))

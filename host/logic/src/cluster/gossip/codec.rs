@@ -10,8 +10,8 @@ use foca::{Header, Member, Message, State};
 
 /// The identity of a member in the SWIM library (foca).
 ///
-/// Only the epoch log grants incarnations. So a live node that was declared down increments its rejoin counter,
-/// `renewal`, and rejoins at once with the same incarnation.
+/// A live node that gossip has declared down needs a new identity to rejoin. The node cannot raise its own incarnation,
+/// because only the epoch log grants incarnations. So it increments a separate rejoin counter, `renewal`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -137,7 +137,8 @@ mod kind {
     pub(super) const FEED: u8 = 8;
     pub(super) const GOSSIP: u8 = 9;
     pub(super) const TURN_UNDEAD: u8 = 10;
-    /// The tag of custom broadcast messages. This codec rejects them, so the tag appears only in errors.
+    /// The type byte of the SWIM library's custom broadcast messages. They are not supported, so this byte appears only
+    /// in error values.
     pub(super) const BROADCAST: u8 = 11;
 }
 

@@ -51,7 +51,7 @@ impl Net {
         net
     }
 
-    /// Starts or restarts a node with the next incarnation.
+    /// Starts or restarts a simulated node, and gives it a new, higher incarnation number.
     fn open(&mut self, id: NodeId) {
         let highest = self.members.values().map(|m| m.incarnation.0).max().unwrap_or(0);
         let incarnation = Incarnation(highest + 1);
@@ -122,7 +122,7 @@ impl Net {
             return;
         }
         let (mut out, now) = (Vec::new(), self.clock());
-        // Ignore the error: datagrams from before a restart are expected to be dropped.
+        // The receiver may reject the datagram, for example if it was sent before a restart. Ignore that error.
         let _ = self.nodes.get_mut(&to).unwrap().datagram(now, from, incarnation, data, &mut out);
         self.send(to, out);
     }
@@ -264,7 +264,8 @@ fn a_node_that_was_paused_declares_no_other_node_down() {
     }
 }
 
-/// A suspicion that expired during a pause must wait for the refutations that arrived during that pause.
+/// Node 3 suspects node 2, and is then paused until the suspicion has timed out. On resuming, node 3 must first read
+/// the queued refutation, and must not declare node 2 down.
 #[test]
 fn a_paused_node_reads_refutations_before_a_suspicion_expires() {
     for seed in 0..20 {
@@ -484,7 +485,8 @@ fn updates_about_non_members_and_other_incarnations_are_ignored() {
     assert_eq!(node.datagram(now, NodeId(1), one, &stranger, &mut Vec::new()), Err(Dropped::Stranger));
 }
 
-/// A member must be able to refute a report that it is down, even if the report has a false rejoin counter.
+/// A forged gossip update declares a live member down, and overstates the member's rejoin counter. The member must
+/// still be able to prove that it is alive.
 #[test]
 fn a_node_recovers_from_a_down_update_with_a_false_renewal() {
     for renewal in [1, 1_000, RENEWALS_MAX - 1] {

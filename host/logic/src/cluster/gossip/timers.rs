@@ -1,7 +1,8 @@
 //! A single ordered queue for all gossip timers.
 //!
-//! The SWIM library (foca) must get its timers in order, even if the process runs late. Timers that run as separate
-//! tasks break its probe cycle under load. The queue holds one timer of each kind, or one per member, so it is bounded.
+//! The SWIM library (foca) must get its timers in deadline order, even if the process runs late. Separate tasks per
+//! timer could fire out of order under load, which breaks probing. The queue is bounded: each kind of timer appears at
+//! most once, or once per member.
 
 use super::codec::Identity;
 use crate::model::id::NodeId;
@@ -18,7 +19,8 @@ pub(super) enum Due {
     Announce,
 }
 
-/// The kind of a gossip timer. Timers with equal deadlines fire in the order of these variants, as SWIM probing needs.
+/// The kind of a gossip timer. If two timers have the same deadline, the variant that is declared first fires first.
+/// SWIM probing depends on this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Slot {
     Indirect,

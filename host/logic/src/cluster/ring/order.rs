@@ -6,8 +6,8 @@ use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Sorts a partition's owners so that they alternate between zones: one owner from each zone, then a second one from
-/// each zone, and so on. `key` breaks ties.
+/// Sorts a partition's owners so that their zones alternate. The list starts with one owner from each zone, then has a
+/// second owner from each zone, and so on. Within each round, owners are sorted by the function `key`.
 pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64) {
     row.sort_by_key(|&node| (key(node), node));
     let mut ranked: Vec<(usize, u32)> = (0..row.len()).map(|i| (layout.rank(row, i), row[i])).collect();
@@ -18,10 +18,10 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
 }
 
 /// Computes in how many partitions each node should be the first owner, the second owner, and so on. The result is
-/// indexed by `node * width + position`.
+/// indexed by `node * width + position`, where `width` is the number of owners per partition.
 ///
-/// `quotas` has the number of partitions that each node should own in total. `column` has the current counts, indexed
-/// like the result.
+/// `quotas` has the total number of partitions that each node should own. `column` has the counts of the current ring,
+/// indexed like the result.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -63,7 +63,8 @@ struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
-    /// For each node, the partitions in which that node is the owner at index `position` of the owner list.
+    /// For each node, the partitions that list the node at the position being balanced, for example as their third
+    /// owner.
     held: Vec<Vec<u32>>,
     quotas: Vec<u64>,
 }
@@ -90,8 +91,9 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Reduces by one the number of partitions in which the node `start` is the owner at index `position`. A chain of
-    /// owner swaps passes the surplus to a node below its quota. Returns `false` if there is no such chain.
+    /// The node `start` appears too often at one position of the partitions' owner lists, for example as third owner.
+    /// Passes one such appearance to a node that has too few, through a chain of swaps within owner lists. Returns
+    /// `false` if there is no such chain.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -119,8 +121,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// The owners of partition `p` that can swap places with the owner at index `position` of its owner list. Only
-    /// owners at lower indexes qualify. For every N, the first N owners must stay spread over zones after the swap.
+    /// Finds the owners of partition `p` that can swap into the list position being balanced, for example third owner.
+    /// Only owners earlier in the list qualify. The swap must keep every prefix of the list spread over zones.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -131,8 +133,7 @@ impl<'a> Column<'a> {
             .map(move |i| row[i])
     }
 
-    /// Swaps the nodes `node` and `from` in the owner list of partition `p`. This moves `node` to the list position
-    /// being balanced.
+    /// Swaps two owners in the owner list of partition `p`, so that `node` takes the list position of the node `from`.
     fn swap(&mut self, p: u32, node: u32, from: u32) {
         let start = p as usize * self.layout.width;
         let row = &mut self.table[start..start + self.layout.width];

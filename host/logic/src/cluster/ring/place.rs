@@ -124,7 +124,8 @@ struct Rebalance<'a> {
     before: Vec<u32>,
     /// Former owners that may still have a partition's data, as (partition, node).
     leftovers: BTreeSet<(usize, u32)>,
-    /// The partitions that each node owns. Each element is an index into `table`, the concatenated owner lists.
+    /// The partition copies that each node owns. A copy is an index into `table`, which concatenates the owner lists of
+    /// all partitions.
     held: Vec<Vec<u32>>,
     /// The number of partitions that each node should own.
     quotas: Vec<u64>,
@@ -194,7 +195,8 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether `node` can take the partition copy `slot`, without owning the partition twice or crowding one zone.
+    /// Whether `node` may become the owner of the partition copy `slot`. The node must not own another copy of that
+    /// partition, and the partition's owners must stay spread over zones.
     fn may_take(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let row = &self.table[start..start + self.layout.width];
@@ -248,9 +250,9 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Fills the vacant entries of the partitions' owner lists with nodes that are below their quota. The first pass
-    /// also balances list positions. For example, a vacant second place goes to a node that is too rarely a second
-    /// owner.
+    /// Assigns the partition copies that have no owner to nodes that own too few. The first of two passes also balances
+    /// the positions in the owner lists. For example, a missing second owner is replaced by a node that is the second
+    /// owner of too few partitions.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -273,8 +275,8 @@ impl<'a> Rebalance<'a> {
                 continue;
             }
             let mut slots = self.held[node as usize].clone();
-            // An underloaded node may still have the data of partitions that it once owned. Move those partitions
-            // first, to save transfers.
+            // A node that owns too few partitions may still store partitions that it once owned. Give those partitions
+            // away first, because they may need no data transfer.
             let is_new = |slot: u32| {
                 let partition = slot as usize / width;
                 !self.under.iter().any(|&under| self.leftovers.contains(&(partition, under)))
@@ -349,10 +351,10 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Reuses a chain of nodes (an augmenting path) to move more partitions at the same cost. A new search for each
-    /// partition would be too slow when thousands of partitions move.
+    /// Moves more partitions along a chain of nodes (an augmenting path) that a search has already found. A new search
+    /// for each partition would be too slow when thousands of partitions move.
     ///
-    /// The chain remains the cheapest, because applying it never makes another chain cheaper.
+    /// The chain still needs the fewest data transfers, because using it never reduces the transfers of another chain.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -384,8 +386,9 @@ impl<'a> Rebalance<'a> {
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// One step of the search for the cheapest chain of partition moves. Offers the owner list entry `slot` to every
-    /// node. Queues a node if it can take the entry, and if this is the cheapest way found to reach the node.
+    /// One step of the search for the chain of partition moves with the fewest data transfers. Tries each node as the
+    /// new owner of the partition copy `slot`. If that gives a cheaper chain to the node than any found so far, queues
+    /// the node for a later step.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -400,15 +403,16 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether `node` already has the data of the partition that `slot` belongs to, as a current or former owner.
+    /// Whether `node` already stores the data for the partition copy `slot`, as a current or former owner of the
+    /// partition.
     fn had(&self, slot: u32, node: u32) -> bool {
         let partition = slot as usize / self.layout.width;
         let start = partition * self.layout.width;
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the chain of moves that leads to `node` already includes the partition that `slot` belongs to. A chain
-    /// may move each partition only once.
+    /// Whether the chain of partition moves that ends at `node` already moves the same partition as the copy `slot`. A
+    /// chain may move each partition only once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -423,10 +427,9 @@ impl<'a> Rebalance<'a> {
 
 /// A 0-1 breadth-first search for the cheapest chain of partition moves that ends at an underloaded node.
 struct Search {
-    /// The cost of the cheapest known path to each node.
+    /// For each node, the fewest data transfers of any chain of partition moves found so far that ends at the node.
     cost: Vec<u32>,
-    /// For each node, the owner list entry that the node takes over in the cheapest chain of partition moves found so
-    /// far.
+    /// For each node, the partition copy that the node would receive in the cheapest chain of moves found so far.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
@@ -466,8 +469,8 @@ impl Search {
     }
 }
 
-/// One step in a chain of partition moves. `from` is the old owner, or [`OPEN`] if there was none. `to` is the new
-/// owner. `costs` is true if the step adds a data transfer.
+/// One step in a chain of partition moves: the node `to` takes a partition from the node `from`. `from` is [`OPEN`] if
+/// the partition lacked an owner. `costs` is true if the step needs an additional data transfer.
 struct Step {
     from: u32,
     to: u32,

@@ -7,12 +7,13 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Fractional bits of a node's fixed-point share of the partitions. Integers give the same result on every node.
+/// A node's share of the partitions is a fixed-point number with this many fractional bits. Unlike floating point,
+/// fixed point gives the same result on every node.
 const SHARE_BITS: u32 = 32;
 /// The rounding error allowed in a fixed-point share of the partitions. A smaller fractional part is ignored.
 const SHARE_NOISE: u64 = 1 << 12;
-/// Fractional bits of the fixed-point number of partitions per unit of node weight (the water-filling level). This
-/// number needs extra precision, because multiplying it by a weight magnifies its rounding error.
+/// The ratio of partitions to node weight is a fixed-point number with this many fractional bits. The ratio needs high
+/// precision, because multiplying it by a weight magnifies its rounding error.
 const LEVEL_BITS: u32 = 48;
 
 /// The input of the ring computation: the nodes sorted by id, with their zones and weights.
@@ -38,7 +39,7 @@ pub(super) struct Spread {
     pub(super) low: Vec<u8>,
     /// The maximum number of owners in each zone. One if there are at least as many zones as owners.
     pub(super) high: Vec<u8>,
-    /// The number of owners that a partition still needs after each zone has supplied its minimum.
+    /// The number of owners per partition, minus the sum of the minimum numbers of owners of all zones.
     pub(super) extra: usize,
 }
 
@@ -97,7 +98,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// The zone of a node, as an index.
+    /// Returns the index of a node's zone in the list of zones.
     pub(super) fn zone(&self, node: u32) -> usize {
         self.zone_of[node as usize] as usize
     }
@@ -113,8 +114,9 @@ impl Layout {
 
     /// Whether a partition's owner list (`row`) is correctly spread over zones.
     ///
-    /// Each zone must stay within its minimum and maximum number of owners. The list must also take the zones in
-    /// rounds: one owner from every zone, then second owners, and so on. So the first N owners are spread for every N.
+    /// Each zone must stay within its minimum and maximum number of owners. The zones must also alternate: first one
+    /// owner from each zone, then a second owner from each zone, and so on. Keyspaces use the first N owners, so this
+    /// order spreads their replicas for every N.
     pub(super) fn is_spread(&self, row: &[u32], spread: &Spread) -> bool {
         let count = |zone: usize| row.iter().filter(|&&node| self.zone(node) == zone).count();
         (0..row.len()).is_sorted_by_key(|i| self.rank(row, i))
@@ -123,7 +125,8 @@ impl Layout {
                 || spread.low.iter().enumerate().all(|(zone, &low)| count(zone) >= usize::from(low)))
     }
 
-    /// Counts the earlier owners that share a zone with owner `i` in a partition's owner list (`row`).
+    /// Counts how many owners before index `i` in a partition's owner list (`row`) are in the same zone as the owner at
+    /// `i`.
     pub(super) fn rank(&self, row: &[u32], i: usize) -> usize {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
@@ -137,10 +140,11 @@ impl Layout {
         })
     }
 
-    /// Computes each node's quota: the number of partitions that the node should own at replication factor `prefix`.
+    /// Computes each node's quota: the number of partitions that the node should own if the replication factor is
+    /// `prefix`.
     ///
-    /// `kept` has the number that each node owns now, and decides which shares are rounded up. `max` optionally caps
-    /// each node at its quota for a larger replication factor.
+    /// `kept` has the number of partitions that each node owns now. Rounding favours those numbers, to avoid moving
+    /// data. `max` is an optional upper limit for each node: its quota at a larger replication factor.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -174,8 +178,9 @@ impl Layout {
         quotas
     }
 
-    /// Divides the partition copies among zones and nodes for replication factor `prefix`, without rounding. Shares are
-    /// proportional to weights, but each zone stays within its minimum and maximum (water-filling).
+    /// Computes each zone's and each node's fractional share of the partition copies. `prefix` is the replication
+    /// factor. Shares are proportional to weights, except that each zone must stay within its minimum and maximum
+    /// number of copies.
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -213,8 +218,8 @@ fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// Binary search for the lowest water-filling level (partitions per unit of weight) that satisfies `enough`. At the
-/// highest level, every node's share is `cap`.
+/// Finds the lowest number of partitions per unit of node weight for which the predicate `enough` is true. Uses binary
+/// search. `cap` is the largest share of the partitions that a node can have.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {
@@ -259,15 +264,17 @@ fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     slots
 }
 
-/// A deterministic pseudo-random number that breaks ties, so that partitions get many different sets of owners.
+/// Hashes a partition with a number, such as a node's index. The ring solver breaks ties with this hash, so that
+/// different partitions get different sets of owners.
 pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
     xxh3_64_with_seed(&thing.to_le_bytes(), partition as u64)
 }
 
-/// Ranks a zone or node as a candidate for the next partition. The priority is the unfilled fraction of its quota.
-/// `noise` breaks near ties.
+/// Returns the priority of a zone or node for receiving the next partition. The priority grows with the fraction of its
+/// partitions that it has yet to receive, and is zero once it has them all.
 ///
-/// `share` is the quota, and `left` is the unfilled part. A full quota gives the lowest priority, zero.
+/// `share` is the number of partitions that it should own, and `left` is the number still missing. The pseudo-random
+/// `noise` breaks near ties.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use proptest::prelude::*;
 
-/// A cluster as data: id, zone and weight of each node.
+/// The nodes of a test cluster, as (id, zone, weight).
 #[derive(Clone, Debug)]
 struct Cluster(Vec<(u64, String, u32)>);
 
@@ -88,15 +88,15 @@ proptest! {
         let ring = cluster.solve(8, width, None);
         let again = cluster.solve(8, width, Some(&ring));
         prop_assert_eq!(moved(&ring, &again, width), 0, "the sets of owners");
-        // Recomputing an unchanged ring may still reorder a partition's owners. That moves data of keyspaces with a
-        // smaller N.
+        // Recomputing the ring for the same nodes keeps each partition's owners, but may reorder them. A keyspace that
+        // uses only the first few owners must then move data. Allow that for at most 5 % of its replicas.
         for n in 1..width {
             let (moved, slots) = (moved(&ring, &again, n), 256 * u64::from(n));
             prop_assert!(moved * 20 <= slots, "{moved} of {slots} slots of the first {n} owners");
         }
     }
 
-    /// The next ring is valid after any change of nodes, zones, weights or width.
+    /// The recomputed ring is valid after any change of nodes, zones, weights or the number of owners per partition.
     #[test]
     fn any_change_gives_a_ring_that_verifies(old in clusters(), new in clusters(), w in 1u8..=5, v in 1u8..=5) {
         let ring = old.solve(6, w.min(old.0.len() as u8), None);
@@ -126,8 +126,8 @@ proptest! {
     }
 }
 
-/// Asserts that the change from ring `old` to ring `new` moves at most 2 % more replicas than necessary. The minimum is
-/// computed for the same number of replicas per node.
+/// Asserts that the change from ring `old` to ring `new` moves at most 2 % more replicas than the best possible change.
+/// The best change must give each node as many replicas as `new` does.
 fn check_least(cluster: &Cluster, old: &Ring, new: &Ring) -> Result<(), TestCaseError> {
     let moved = moved(old, new, 3);
     let least = least::moves(&Layout::new(8, 3, &cluster.candidates()).unwrap(), old, new);

@@ -156,8 +156,8 @@ fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     check_removed(&state);
 }
 
-/// A member that was declared dead may still be running with the old ring. That member and one other outdated member
-/// could form a read quorum.
+/// A member that was declared dead may in fact still serve reads with the old ring. Together with one other member that
+/// uses the old ring, it could form a read quorum. So the ring change must not end yet.
 #[test]
 fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
@@ -171,7 +171,7 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // The ring change also ends if every member has either acknowledged the change or been declared dead.
+    // The ring change also ends if node 3 is declared dead instead of confirming the change.
     alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
@@ -326,10 +326,11 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     let is_refused = |state: &State, entry: &Entry| {
         assert_eq!(state.clone().apply(entry), Err(Refusal::RolledBack { node: NodeId(1) }), "{entry:?}");
     };
-    // The node starts several times, each time with a new boot id. The cluster never admits boots 13 and 14. It admits
-    // boot 15, but the node has not stored that admission when boot 16 starts.
+    // Node 1 starts five times, with boot ids 12 to 16. The cluster never admits the starts 13 and 14. The cluster
+    // admits start 15, but the node restarts before it records that admission.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // Restarting from an old copy of the data directory never helps: the copy lacks the latest boot id (16).
+    // The cluster refuses a start from any older copy of the data directory, because the copy lacks the latest boot id,
+    // 16.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }

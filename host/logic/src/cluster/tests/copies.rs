@@ -152,8 +152,8 @@ fn new_quorums_requested_during_a_change_of_n_get_their_own_change() {
     assert_eq!((has(&state), state.due()), ((3, 1, 3), None));
 }
 
-/// A keyspace changes from R = 1, W = 3 to R = 2, W = 2. A node with the old settings still reads from one owner, and a
-/// write with the new W may have missed that owner.
+/// A keyspace changes from R = 1, W = 3 to R = 2, W = 2. A node with the old settings still reads from only one owner,
+/// which may have missed a write with W = 2. So W must stay 3 until no such read is possible.
 #[test]
 fn a_lower_w_waits_until_no_owner_serves_reads_with_the_old_r() {
     let mut state = formed();
@@ -195,12 +195,13 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // R and W are about to increase. One request can cancel the increase and lower the original quorums.
+    // Begin to raise R from 1 to 2. A request for R = 1, W = 1 then cancels that increase, and also lowers W at once.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // A change that lowers R can't be cancelled, because partitions that have finished moving already use the new R.
+    // A running change that lowers R can't be cancelled. Reads of the partitions that have completed the change already
+    // use the lower R.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);

@@ -1,4 +1,4 @@
-//! Tests of tombstone GC in the state machine: closing epochs and advancing watermarks.
+//! Tests of tombstone GC in the cluster state machine: when old writes are refused, and when GC watermarks advance.
 
 use super::*;
 use crate::model::time::Hlc;
@@ -56,8 +56,8 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // The GC watermark of epoch 10 must not use clock 300, which node 1 reported for epoch 12. Node 1 may have assigned
-    // timestamps below 300 in epochs 11 and 12.
+    // Node 1 has promised timestamps above 300 only for epochs after 12. It may have assigned lower timestamps in
+    // epochs 11 and 12. So the GC watermark of epoch 10 must not rely on that promise.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");
@@ -122,8 +122,8 @@ fn the_slowest_owner_decides_the_watermark_of_a_partition() {
     assert_eq!(state.watermark(P0), watermark(11, 200));
 }
 
-/// Returns a cluster that is moving data to a fourth member, one moving partition, and that partition's old and new
-/// owners. Tombstone GC has already closed epoch 10 to writes.
+/// Builds a cluster that is moving data to a fourth member. Owners already refuse writes from epoch 10 and earlier, for
+/// tombstone GC. Returns the cluster, one moving partition, and that partition's old and new owners.
 fn moving() -> (State, PartitionId, Vec<NodeId>) {
     let mut state = closed();
     must(&mut state, [open(4, 41)]);

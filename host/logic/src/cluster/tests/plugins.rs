@@ -297,7 +297,7 @@ fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     assert_eq!((quarantined.node, quarantined.since, state.epoch), (NodeId(3), Epoch(epoch.0 + 1), Epoch(epoch.0 + 1)));
     assert_eq!(policy(&state).resolver, ResolverHash::NONE);
 
-    // Other settings of the keyspace can still be altered, and that does not end the quarantine.
+    // While its resolver is in quarantine, the keyspace's R and W can still be altered. The quarantine continues.
     let altered = Keyspace { r: 1, w: 3, ..resolved_by(1, "1.0.0") };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: altered.clone() }]);
     assert_eq!(policy(&state).resolver, ResolverHash::NONE);

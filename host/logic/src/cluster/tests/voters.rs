@@ -103,7 +103,8 @@ proptest! {
         }
     }
 
-    /// Members join, leave and die while other members do not respond.
+    /// Members join, leave, die and stop responding at random. An unresponsive member that stays in the cluster may
+    /// lose its Raft vote only if the number of voters falls.
     #[test]
     fn a_silent_voter_keeps_its_vote(steps in prop::collection::vec((1u64..8, 0u8..4, any::<u8>()), 1..40)) {
         let mut state = in_zones(&["", "a", "b", "a", "b", "c", ""]);

@@ -5,7 +5,7 @@ use crate::cluster::ring::share::Layout;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// An arc of the residual graph, with the cost of one unit of flow.
+/// A directed edge in the residual graph of the min-cost flow problem, with the cost of one unit of flow.
 struct Arc {
     from: usize,
     to: usize,
@@ -29,8 +29,9 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Finds a cycle of replica reassignments that reduces the number of moves. The cycle preserves each node's replica
-/// count and the spread over zones. Each step is (partition, node, whether the node becomes an owner).
+/// Searches for replica reassignments that together make the new ring move less data (a negative cycle in min-cost
+/// flow). They keep each node's number of replicas, and the spread over zones. Each returned step is (partition, node,
+/// `true` to add the node as an owner or `false` to remove it).
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);
