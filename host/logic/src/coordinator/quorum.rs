@@ -7,7 +7,7 @@ pub const OWNERS_MAX: usize = 16;
 /// The state of a quorum, given the answers so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// The outcome depends on answers that are still missing.
+    /// The quorum is not reached yet, but the missing answers may still complete it.
     Pending,
     /// Enough distinct nodes have acknowledged.
     Won,
@@ -158,7 +158,8 @@ impl Tally {
         (self.hinted & !self.acked).count_ones() as u8
     }
 
-    /// The size of the quorum. While the partition moves, this is the larger of the two quorums.
+    /// The number of acknowledgements that the quorum needs. A moving partition has one quorum of old owners and one of
+    /// new owners, and the larger number is returned.
     #[must_use]
     pub fn needed(&self) -> u8 {
         self.quorums().map(|(_, needed)| needed).max().unwrap_or(0)
@@ -191,7 +192,8 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// Counts the unmet quorums that include `owner`. The bit set `slots` has the owners that count as acknowledged.
+    /// Counts the quorums that `owner` belongs to and that are not reached yet. A moving partition has two quorums. The
+    /// bit set `slots` has the owners that count as having acknowledged.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);
@@ -204,7 +206,8 @@ impl Tally {
         let taken = self.acked | self.hinted;
         let hopeless = self.refused & !taken;
         let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
-        // Ignore the zone requirement while an unused fallback node is left. That node might be in a missing zone.
+        // Do not fail the quorum for too few zones while an unused fallback node is left. That node might be in a zone
+        // that the quorum still lacks.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
         let reachable = |(set, needed): (u16, u8)| {
             let spare = ((hopeless & set).count_ones() as u8).min(self.spare);

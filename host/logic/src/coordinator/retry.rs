@@ -28,14 +28,14 @@ pub struct WriteIdentity {
     pub dot: Dot,
     pub written: Hlc,
     pub epoch: Epoch,
-    /// The expiry in Unix milliseconds. A retry does not extend it.
+    /// When the written value expires, in Unix milliseconds. A retry does not extend this time.
     pub expires_ms: u64,
-    /// Whether the timestamp is final, because a majority of the owners stored the write. A retry must then keep it.
+    /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
 }
 
 impl WriteIdentity {
-    /// Copies the fields of `version` that a retry must reuse. The coordinator may still replace the timestamp.
+    /// Copies the fields of `version` that a retry of the write must reuse. The timestamp is not marked as final.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
@@ -54,15 +54,15 @@ enum Outcome {
 /// The result of looking up a write's request id, which determines how the coordinator proceeds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// The id is unknown. Apply the write.
+    /// The request id is not in the cache, so the coordinator applies the write.
     New,
     /// The outcome of an earlier attempt is unknown. Repeat the write with that attempt's dot and timestamp.
     Again(WriteIdentity),
     /// An earlier attempt succeeded. Return its reply.
     Done(Reply),
-    /// An earlier attempt is still running.
+    /// An earlier attempt with the same request id is still running.
     InProgress,
-    /// The id was used for a write with another key or value.
+    /// The request id was already used for a write with another key or value.
     Different,
 }
 
@@ -83,7 +83,7 @@ pub fn fingerprint(key: &Key, value: Option<&Bytes>) -> u64 {
 }
 
 impl RetryCache {
-    /// Creates a cache for up to `max` ids. The capacity is at least one.
+    /// Creates a cache for up to `max` request ids. A `max` of zero is treated as one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
@@ -166,7 +166,7 @@ pub struct ForwardedOps {
 }
 
 impl ForwardedOps {
-    /// Creates a table for up to `max` ids. The capacity is at least one.
+    /// Creates a table for up to `max` request ids. A `max` of zero is treated as one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }

@@ -11,26 +11,26 @@ use crate::protocol::watch::{Cursor, Poll, Polled};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Maximum number of pages that one watch reads at the same time.
+/// Maximum number of partitions whose changes one watch reads at the same time.
 const READS_MAX: usize = 8;
 /// How often a watch sends a resume token if it covers several partitions. Tokens are sent rarely because their size
 /// grows with the number of partitions.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
-/// A watch may send changes without a resume token. It sends the missing token after being idle for this long.
+/// If a watch has sent changes without a resume token, it sends a token after being idle for this long.
 const TOKEN_AFTER_QUIET_US: u64 = 100_000;
 
-/// One message for the watching client.
+/// One message that a watch sends to its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
     /// The position in [`Subscription::polls`] of the partition that this message is about.
     pub poll: usize,
     pub partition: PartitionId,
-    /// The present state of keys that may have changed.
+    /// The current versions of the watched keys that may have changed.
     pub changes: Vec<Listed>,
-    /// The client must discard its keys of this partition, because all existing keys follow.
+    /// Whether the client must discard its copy of this partition's keys. The watch then sends all existing keys again.
     pub reset: bool,
-    /// Whether the watch has caught up: an owner reports each partition's changes, and the client has all existing keys
-    /// that it requested.
+    /// Whether the watch has caught up. The client then has all existing keys that it requested, and receives new
+    /// changes of every watched partition.
     pub live: bool,
     /// Whether the message carries a resume token. The token holds the current cursor of each watched partition.
     pub has_token: bool,
@@ -42,11 +42,13 @@ pub struct Subscription {
     polls: Vec<Poll>,
     /// The indexes of the partitions that have unread changes and still need a read request.
     due: VecDeque<usize>,
-    /// The number of sent polls that read changes. Polls that wait for a change are not counted.
+    /// The number of unanswered requests that read a partition's changes. Long polls, which only wait for a change, are
+    /// not counted.
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// The deadline for the client's next resume token, paired with the index of the most recently changed partition.
+    /// When the client must get its next resume token, and the index in `polls` of the partition that changed last.
+    /// `None` if the last message had a token.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -58,13 +60,13 @@ impl Subscription {
         Self { due: (0..polls.len()).collect(), polls, reads: 0, live: false, last_token_us: now_us, token_due: None }
     }
 
-    /// The current poll of each partition.
+    /// The current request for changes (poll) of each watched partition.
     #[must_use]
     pub fn polls(&self) -> &[Poll] {
         &self.polls
     }
 
-    /// The number of pages that are being read.
+    /// The number of partitions whose changes this watch is reading now.
     #[must_use]
     pub const fn reads(&self) -> usize {
         self.reads

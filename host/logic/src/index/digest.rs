@@ -56,7 +56,7 @@ pub type BucketDigests = Vec<u128>;
 /// The epochs that a digest covers, relative to the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
-    /// All epochs that are at least two behind the current epoch.
+    /// All epochs older than the previous epoch.
     Closed,
     /// The epoch before the current one.
     Previous,
@@ -81,7 +81,7 @@ impl Age {
         }
     }
 
-    /// Whether this group of epochs includes `epoch`, given the `current` epoch.
+    /// Whether `epoch` belongs to this age group. Ages are relative to the epoch `current`.
     #[must_use]
     pub fn spans(self, epoch: Epoch, current: Epoch) -> bool {
         self == Self::Any || Self::of(epoch, current) == Some(self)
@@ -95,13 +95,14 @@ pub struct Range {
     /// Keyspaces with a replication factor below this value are not compared, because only one of the two owners stores
     /// them.
     pub copies_min: u8,
-    /// The current epoch at the time of the comparison. `age` selects epochs relative to it.
+    /// The cluster's epoch when the two owners compare their records. The field `age` is relative to this epoch.
     pub epoch: Epoch,
     pub age: Age,
     /// The epoch up to which the partition's tombstones are purged. Both owners must agree on this epoch. Otherwise one
     /// owner would send purged tombstones back to the other.
     pub purged: Epoch,
-    /// The target epoch of the partition's GC watermark, if tombstone GC requested this comparison. Otherwise zero.
+    /// If tombstone GC requested this comparison: the epoch to which the partition's GC watermark is to advance.
+    /// Otherwise zero.
     pub closed: Epoch,
 }
 
@@ -125,8 +126,8 @@ pub trait Digests: Send + Sync {
     /// The replication factor of a keyspace: the highest in any active ring. Returns `None` for an unknown keyspace.
     fn copies(&self, keyspace: KeyspaceId) -> Option<u8>;
 
-    /// Returns the changes that persist `deltas`. Commit them in one batch with the records. The digests in memory
-    /// don't change yet.
+    /// Returns the store changes that persist the digest changes `deltas`. The caller must commit the store changes in
+    /// the same batch as the records. The digests in memory don't change yet.
     fn stage(&self, deltas: Vec<Delta>) -> Batch;
 
     /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
@@ -159,9 +160,11 @@ pub trait Digests: Send + Sync {
     fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16>;
 }
 
-/// Gives access to a [`DigestTable`], usually behind a lock. Every implementor gets [`Digests`].
+/// Gives access to a [`DigestTable`], usually behind a lock. A blanket implementation provides the trait [`Digests`]
+/// for every type that implements this trait.
 pub trait HoldsDigests: Send + Sync {
-    /// Calls `work` with the table. The lock is never held across a disk access.
+    /// Calls `work` with exclusive access to the digest table. `work` must not access the disk, because it may hold a
+    /// lock.
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T;
 }
 
@@ -256,12 +259,12 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // The sum need not include the bucket indexes to detect differences. Each version's hash already includes the
-    // record's key, which determines the bucket.
+    // A plain sum suffices, although it ignores which bucket a digest belongs to. Each version's hash already includes
+    // the record's key, and the key determines the bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 
-/// The digests of an empty partition.
+/// Returns the bucket digests of an empty partition, which are all zero.
 #[must_use]
 pub fn zeroed() -> BucketDigests {
     alloc::vec![0; BUCKETS as usize]

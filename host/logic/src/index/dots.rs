@@ -19,14 +19,14 @@ const LOST: u64 = u64::MAX;
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// The lowest stored dot counter that this node may increment to get a new dot. A lower counter may be outdated by
-    /// a data loss, so incrementing it could reuse a dot.
+    /// A new dot may continue from a record's stored counter only if that counter is at least this value. A lower
+    /// counter may predate a data loss, so incrementing it could reuse a dot.
     trusted_from: AtomicU64,
 }
 
 impl DotAllocator {
-    /// Warns the dot allocator that stored dot counters may be outdated. Call this after records were lost, dropped or
-    /// restored from other owners, and before the next write.
+    /// Makes the allocator stop incrementing the dot counters that records hold now, because later dots may be lost.
+    /// Call this after records were lost, dropped or restored from other owners, and before the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }
@@ -34,8 +34,10 @@ impl DotAllocator {
     /// Returns the counter of a record's next dot.
     ///
     /// `highest` is the record's highest counter among the dots allocated since this node booted. `clock` is this
-    /// node's clock at the time of the write, and is unique per write. Returns `None` if the record contains a dot that
-    /// was never allocated.
+    /// node's hybrid logical clock at the time of the write, and is unique per write.
+    ///
+    /// Returns `None` if `highest` is not below `clock`. Counters never run ahead of the clock, so this node cannot
+    /// have allocated such a dot.
     #[must_use]
     pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<u64> {
         let mut from = self.trusted_from.load(Ordering::Acquire);

@@ -53,7 +53,7 @@ impl Row {
 /// The metadata of a record: everything except its values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecordMeta {
-    /// One row for each version, ordered by dot.
+    /// The metadata of each version of the record, ordered by dot.
     pub rows: Vec<Row>,
     /// The dots that the record's versions replaced.
     pub superseded: Context,

@@ -23,11 +23,12 @@ use bytes::{Buf, BufMut, Bytes};
 use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// How long a replica at least keeps a receipt (the proof that it applied an operation), in milliseconds.
+/// The minimum time for which a replica keeps a receipt, in milliseconds. A receipt proves that the replica applied an
+/// operation.
 pub const KEPT_MS: u64 = 600_000;
 
-/// The age in milliseconds above which a deduplication receipt indicates a clock jump. Under steady writes, receipts
-/// are removed long before this age.
+/// If a deduplication receipt seems older than this many milliseconds, the clock is assumed to have jumped. Under
+/// steady writes, receipts are removed long before they reach this age.
 const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
@@ -61,7 +62,7 @@ pub struct Receipt {
     pub id: ReceiptId,
     /// The dot of a version that contains the operation.
     pub dot: Dot,
-    /// The timestamp of the version that contains the operation.
+    /// The timestamp of the record version that the CRDT operation produced.
     pub written: Hlc,
 }
 
@@ -103,7 +104,7 @@ pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
     let (mut budget, mut changes) = (SCAN_FACTOR * (receipts.len() + 1), Vec::new());
-    // A read error is harmless, because a later commit removes the expired deduplication receipts.
+    // Ignore a failure of this scan for expired deduplication receipts. A later commit scans again and removes them.
     let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
         match Receipt::decode(key, value) {
             Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
@@ -178,8 +179,8 @@ mod tests {
         assert_eq!(ids.len(), 4);
     }
 
-    /// At a steady write rate, the number of stored deduplication receipts stays close to the rate times their
-    /// lifetime.
+    /// Expired deduplication receipts do not pile up. Under steady writes, the number of stored receipts stays close to
+    /// the write rate multiplied by a receipt's lifetime.
     #[test]
     fn later_commits_remove_expired_receipts() {
         let (disk, per_minute, mut most) = (Disk::default(), 50, 0);

@@ -60,19 +60,20 @@ pub fn read_entry_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
     Some((epoch, key))
 }
 
-/// The key range of a partition's index entries, for all epochs up to and including `upto`.
+/// The key range of a partition's entries in the tombstone index, for all epochs up to and including `upto`.
 #[must_use]
 pub fn entries_span(partition: PartitionId, upto: Epoch) -> (Bytes, Bytes) {
     (entry_key(partition, Epoch(0), &[]), entry_key(partition, Epoch(upto.0.saturating_add(1)), &[]))
 }
 
-/// The change that adds a tombstone to the index. It belongs in the batch that writes the tombstone.
+/// Returns the store change that adds a tombstone to the tombstone index. The caller must commit this change in the
+/// same batch as the tombstone.
 #[must_use]
 pub fn index_entry(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Change {
     Change::Put { table: Table::Digests, key: entry_key(partition, epoch, engine_key), value: Bytes::new() }
 }
 
-/// The change that stores a purge mark: the partition's tombstones are purged up to this watermark.
+/// Returns the store change which records that the partition's tombstones are purged up to the watermark `mark`.
 #[must_use]
 pub fn mark(partition: PartitionId, mark: Watermark) -> Change {
     let key = key(MARKS, partition);
@@ -83,7 +84,8 @@ pub fn mark(partition: PartitionId, mark: Watermark) -> Change {
     Change::Put { table: Table::Digests, key: key.into(), value: value.into() }
 }
 
-/// Decodes a purge mark, which records how far a partition's tombstones are purged. Returns `None` for any other bytes.
+/// Decodes the stored entry that records up to which watermark a partition's tombstones are purged. Returns `None` if
+/// `key` and `value` are not a valid entry of that kind.
 #[must_use]
 pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark)> {
     let hash = xxh3_64_with_seed(value.get(..16)?, xxh3_64_with_seed(key, 0));

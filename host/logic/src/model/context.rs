@@ -16,9 +16,9 @@ pub const SPANS_MAX: usize = 4_096;
 /// An inclusive range of the counters of one actor (a node in one incarnation).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
-    /// The coordinator of the writes.
+    /// The node that coordinated the writes whose dots are in this span.
     pub node: NodeId,
-    /// The coordinator's incarnation.
+    /// The incarnation that `node` had when it allocated these dots.
     pub incarnation: Incarnation,
     pub first: u64,
     pub last: u64,
@@ -266,7 +266,8 @@ mod tests {
             }
         }
 
-        /// The encoding must not depend on how the set was built, because record digests include it.
+        /// Equal sets of dots must encode to the same bytes, however they were built. Record digests include these
+        /// bytes.
         #[test]
         fn equal_sets_have_equal_encodings(a in dots(), b in dots(), c in dots()) {
             let context = |dots: &BTreeSet<Dot>| dots.iter().copied().collect::<Context>();

@@ -75,9 +75,9 @@ impl fmt::Debug for Dot {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Key {
     pub keyspace: KeyspaceId,
-    /// The part that is hashed, and so determines the owners.
+    /// The part of the key that is hashed to choose the partition, and so the owners.
     pub partition_key: Bytes,
-    /// The part that orders the records of one partition key.
+    /// The part of the key by which records with the same partition key are sorted.
     pub sort_key: Bytes,
 }
 

@@ -60,7 +60,7 @@ pub struct Limits {
     pub scrub_bytes_per_second: u64,
     /// Maximum number of lingering operations, which have replied to their client and still wait for slow owners.
     pub lingering_max: usize,
-    /// Maximum size of the values of all lingering operations, in bytes.
+    /// Maximum bytes of values held by all operations that have replied to their client and still wait for slow owners.
     pub lingering_bytes_max: usize,
     /// How long a read waits after its reply for slow owners, to repair them too, in milliseconds. It is also the
     /// timeout of a read repair.
@@ -75,7 +75,7 @@ pub struct Limits {
     /// Maximum size of the keys and values of the hints for one owner, in bytes. Further hints are dropped, and
     /// anti-entropy repairs the owner.
     pub hint_bytes_per_owner_max: u64,
-    /// Maximum size of all hints, in bytes.
+    /// Maximum total size of the hints that this node stores, in bytes.
     pub hint_bytes_max: u64,
     /// Maximum number of hints in flight to one owner.
     pub hint_window_max: usize,
@@ -95,9 +95,9 @@ pub struct Limits {
     pub move_keep_ms: u64,
     /// Duration of the first quarantine of a plugin that failed too often, in milliseconds.
     pub plugin_pause_ms: u64,
-    /// Maximum number of scans that this node serves at the same time.
+    /// Maximum number of clients' keyspace scans that this node serves at the same time.
     pub scans_max: usize,
-    /// Bytes per second that all scans of this node may read together. Zero: no limit.
+    /// Bytes per second that all clients' keyspace scans on this node may read together. Zero: no limit.
     pub scan_bytes_per_second: u64,
     /// Maximum number of watched partitions, summed over all watches of this node's clients. It also limits the long
     /// polls that wait at this node.

@@ -39,7 +39,7 @@ const FLAG_TOMBSTONE: u8 = 1;
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
-    /// Sorted by dot, without duplicate dots.
+    /// The record's versions, sorted by dot. No two versions have the same dot.
     versions: Vec<Version>,
     /// The dots of superseded versions. Disjoint from the dots of `versions`, and empty outside causal keyspaces.
     superseded: Context,
@@ -57,10 +57,10 @@ pub enum DecodeError {
     /// A later release wrote the record.
     #[error("record format {0} is newer than this release understands; upgrade the node")]
     FutureFormat(u8),
-    /// The record is truncated, or a field is out of range.
+    /// The encoded record is truncated, or one of its fields is out of range.
     #[error("the record is truncated or malformed")]
     Malformed,
-    /// A checksum does not match.
+    /// The record's bytes do not match their checksum.
     #[error("the record's checksum does not match: the bytes are damaged")]
     Damaged,
 }

@@ -30,7 +30,7 @@ pub struct Timestamp {
     pub written: Hlc,
     /// The coordinator of the write. As the second tie-breaker, the higher node id wins.
     pub node: NodeId,
-    /// The first tie-breaker: at equal clocks, a delete wins over a put.
+    /// The first tie-breaker between two writes with equal timestamps: a delete wins over a put.
     pub tombstone: bool,
     /// The hash of the value: the last tie-breaker between writes with equal clocks.
     pub digest: u64,

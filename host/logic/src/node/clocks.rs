@@ -40,17 +40,18 @@ impl Node {
         self.clock.observe(clock.hybrid, now, ahead_max_ms);
     }
 
-    /// Whether a peer's wall clock is too far ahead, or unknown. A clock that seems behind is tolerated, because
-    /// network delay has the same effect.
+    /// Whether a peer's wall clock is unknown, or too far ahead of this node's. A clock that seems behind is tolerated,
+    /// because network delay also makes a peer's clock seem behind.
     fn is_ahead(&self, now: Now, peer: NodeId) -> bool {
         let offset_ms = self.peers.get(&peer).and_then(|peer| peer.clock_offset_now(now));
         offset_ms.is_none_or(|offset_ms| offset_ms > self.limits.clock_offset_max_ms as i64)
     }
 
-    /// Whether a peer's write must be refused because its timestamp is in the future.
+    /// Whether a peer's write must be refused because its timestamp is too far in the future.
     ///
-    /// A future timestamp is accepted from a peer whose wall clock is within the limit. Such timestamps occur after the
-    /// wall clocks were set back, because a write must still exceed earlier timestamps.
+    /// A future timestamp is accepted if the peer's wall clock is at most `clock_offset_max_ms` ahead of this node's.
+    /// Such timestamps are legitimate after the wall clocks were set back: new writes must still exceed the timestamps
+    /// issued before.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
@@ -79,21 +80,23 @@ impl Node {
 
     /// Issues the timestamp of a new write. It is greater than `above`.
     pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
-        // Stay above the minimum timestamp that this node has promised to tombstone GC, even if that is in the future.
+        // This node has promised tombstone GC that all its new writes exceed a minimum timestamp. Keep that promise,
+        // even if the minimum is in the future.
         self.clock.advance_to(self.promised_clock());
-        // Add a per-node offset. Two coordinators that overwrite the same version then get different timestamps.
+        // Add an offset derived from the node id to the lower bound `above`. Two coordinators that overwrite the same
+        // version then choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
-        // Ignore this node's wall clock if it is skewed. The write has passed a skew check, but the clock may have
-        // jumped since.
+        // Ignore this node's wall clock if it is too far from the peers' clocks. The clock was checked when the write
+        // arrived, but may have jumped since.
         let wall_ms = if self.clock_off(now).is_none() { now.wall_ms } else { 0 };
         let written = self.clock.tick(Now { wall_ms, ..now });
         if written > above {
             return written;
         }
-        // The timestamp must exceed `above`, but the node's clock may not jump that far ahead. So compute a timestamp
-        // for this write only. Add a serial number, to keep hint ids unique even if hints for different keys have equal
-        // dots.
+        // `above` is too far in the future for this node's clock to follow. So leave the clock unchanged, and derive
+        // this write's timestamp from `above`. Add a serial number, because hints for different keys can have equal
+        // dots, and only the timestamp then keeps their ids distinct.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

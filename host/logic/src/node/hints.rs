@@ -25,7 +25,8 @@ use alloc::vec::Vec;
 /// The partitions that need anti-entropy because this node dropped hints for them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NeedsSync {
-    /// For each dropped hint: the owner that missed the write, the partition, and the epoch of the write.
+    /// One entry for each dropped hint. An entry holds the owner that missed the write, the write's partition, and the
+    /// write's epoch.
     pub places: BTreeSet<(NodeId, PartitionId, Epoch)>,
     /// Too many hints were dropped to list their partitions, so all partitions need anti-entropy.
     pub everything: bool,
@@ -49,7 +50,7 @@ enum Phase {
     Removing,
 }
 
-/// The part of a hint that stays in memory while the hint is being stored or delivered.
+/// The metadata of a hint, without its key and value. It stays in memory while the hint is being stored or delivered.
 #[derive(Clone, Copy, Debug)]
 struct HintMeta {
     id: HintId,
@@ -171,7 +172,8 @@ impl Node {
         core::mem::take(&mut self.hints.needs_sync)
     }
 
-    /// Records a partition for anti-entropy, up to [`crate::model::limits::Limits::needs_sync_max`] entries.
+    /// Notes that an owner missed a write to a partition, so that anti-entropy repairs the partition. Keeps at most
+    /// [`crate::model::limits::Limits::needs_sync_max`] such notes.
     fn note_needs_sync(&mut self, place: (NodeId, PartitionId, Epoch)) {
         let NeedsSync { places, everything } = &mut self.hints.needs_sync;
         if places.len() < self.limits.needs_sync_max || places.contains(&place) {
@@ -195,13 +197,15 @@ impl Node {
     /// Stores a hint for each owner that neither acknowledged a finished write nor refused it permanently.
     pub(crate) fn create_hints(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        // Store hints only if the write was acknowledged at least once, or timed out and so may have succeeded.
+        // Store hints only if at least one node acknowledged the write, or if the write timed out. A write that timed
+        // out may still have been stored.
         let unacked = op.holders() == 0 && ending != Ending::Deadline;
         if unacked || op.lacks_dot() || op.owners_needing_hints().next().is_none() {
             return;
         }
         let (key, version, superseded) = (op.key.clone(), op.version.clone(), op.superseded.clone());
-        // Skip the hint for this node itself while the local write is pending. The local write will still complete.
+        // If this node is an owner and its local write is still pending, it needs no hint. The local write will still
+        // complete.
         let still = op.unanswered().any(|o| o == self.me);
         // A removed member gets no hint, because the cleanup of its hints may already have run.
         let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
@@ -275,7 +279,7 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of a hint job.
+    /// Handles the outcome of a disk job on this node's stored hints.
     pub(crate) fn hint_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
         let Some(purpose) = self.hints.jobs.remove(&job) else { return };
         match (purpose, outcome) {
@@ -296,8 +300,8 @@ impl Node {
                 }
             }
             (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: false }) => self.on_hints_removed(step, owner),
-            // Remove the next batch of a removed member's hints. After a failure, the next cluster state or a restart
-            // resumes the removal.
+            // Delete the next batch of hints that are addressed to a removed member. If the disk job fails, the
+            // deletion resumes at the next change of the cluster state or at a restart.
             (HintJobFor::Forget(owner), HintOutcome::Forgotten { more: true }) => {
                 self.hint_job(step, HintJobFor::Forget(owner), HintWork::Forget { owner });
             }
@@ -315,8 +319,8 @@ impl Node {
         }
     }
 
-    /// Adds the hints that the startup scan found on disk to the totals. The scan precedes all new hints, so each hint
-    /// counts once.
+    /// Adds the hints that were found on disk at startup to each owner's count of pending hints. They are counted
+    /// before any new hint is stored, so no hint counts twice.
     fn hints_counted(&mut self, step: &mut Step<'_>, counts: BTreeMap<NodeId, HintCount>) {
         self.hints.count_state = CountState::Done;
         for (owner, HintCount { count, bytes, oldest, counted }) in counts {

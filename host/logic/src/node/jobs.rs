@@ -23,7 +23,7 @@ pub(crate) enum JobFor {
     },
     /// A watch request that waits until this node has stored versions that it found on other owners.
     Watch(Tag),
-    /// An anti-entropy session, whichever owner started it.
+    /// An anti-entropy session that this node started, or that it serves for another owner.
     Sync(Tag),
     Scrub,
     Move,
@@ -42,7 +42,7 @@ impl JobFor {
 pub(crate) struct Jobs {
     running: BTreeMap<JobId, JobFor>,
     in_background: usize,
-    /// The value size of each write above [`LARGE_BYTES`].
+    /// The value size in bytes of each running write job whose value is larger than [`LARGE_BYTES`].
     large: BTreeMap<JobId, usize>,
     large_bytes: usize,
 }
@@ -53,7 +53,8 @@ impl Jobs {
         self.running.insert(job, origin);
     }
 
-    /// Counts a large value towards the memory limit of disk jobs, until its write job ends.
+    /// Counts a write job's value towards the memory limit of disk jobs, until the job ends. Values of up to
+    /// [`LARGE_BYTES`] are not counted.
     pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.large_bytes += bytes;
@@ -72,7 +73,7 @@ impl Jobs {
         self.running.len()
     }
 
-    /// The number of jobs for which a client waits, on this node or on another one.
+    /// The number of unfinished disk jobs that serve client requests, whichever node coordinates those requests.
     pub(crate) fn for_clients(&self) -> usize {
         self.running.len() - self.in_background
     }
@@ -105,8 +106,8 @@ impl Node {
             self.log_change(step, key);
         }
         let origin = self.jobs.remove(job);
-        // `origin` names the requester of the job. It is `None` if the job has already ended, and for the jobs of
-        // hinted handoff, which are tracked separately.
+        // `origin` identifies the part of the node that started the disk job. It is `None` if the job has already
+        // ended. It is also `None` for hinted handoff, which tracks its own jobs.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);

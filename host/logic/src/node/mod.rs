@@ -79,20 +79,21 @@ pub struct NodeOptions {
     pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
-    /// Seed of all randomness.
+    /// The seed for all random choices that the node makes.
     pub seed: u64,
     /// The keys of restored records that anti-entropy has yet to verify. Loaded by [`crate::replica::scrub::unsure`].
     pub unverified: Vec<Key>,
 }
 
-/// The receiver of an operation's reply.
+/// The client, peer or enclosing request that gets an operation's reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Waiter {
-    /// A client of this node.
+    /// A client that is connected directly to this node.
     Client(Ticket),
     /// The peer that forwarded a client's request to this node.
     Peer { node: NodeId, tag: Tag },
-    /// A batch request that this node coordinates, and of which the operation is one item.
+    /// The operation is one item of a batch request that this node coordinates. The batch collects the replies of its
+    /// items.
     Item { batch: Tag, item: u32 },
     /// A request that passes the result of this quorum read to the keyspace's plugin.
     Plugin(Tag),
@@ -102,7 +103,7 @@ pub(crate) enum Waiter {
     Replied,
 }
 
-/// The receiver of a request's reply, and the deadline for that reply.
+/// Where to send a request's reply, paired with the request's deadline.
 pub(crate) type Client = (Waiter, MonoUs);
 
 /// An operation that this node coordinates.
@@ -115,7 +116,7 @@ pub(crate) struct Op {
     kind: Kind,
 }
 
-/// The type of an operation, with its state.
+/// The state of an operation that this node coordinates. There is one variant for each type of operation.
 #[derive(Debug)]
 pub(crate) enum Kind {
     Write {
@@ -141,7 +142,8 @@ pub(crate) enum Kind {
     },
 }
 
-/// Divides the normal retry delay after a transient failure. Examples: the peer is busy, or is in another epoch.
+/// After a transient failure, the normal retry delay is divided by this number. A failure is transient if, for example,
+/// the peer is busy or in another epoch.
 const SHORT_RETRY_DIVISOR: u64 = 8;
 
 /// One member of the cluster, as a deterministic state machine without I/O.
@@ -152,18 +154,18 @@ const SHORT_RETRY_DIVISOR: u64 = 8;
 #[derive(Debug)]
 pub struct Node {
     me: NodeId,
-    /// A random id, chosen each time the node starts.
+    /// A random id that identifies this run of the node's process.
     boot_id: u128,
     limits: Limits,
     gossip: GossipSettings,
-    /// Seed of all randomness.
+    /// The seed for all random choices that the node makes.
     seed: u64,
     /// The latest cluster state from the epoch log: members, keyspaces and the ring.
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     ring_digests: placement::RingDigests,
-    /// The number that the epoch log granted to this start of the node. While it is zero, the node coordinates no
-    /// writes.
+    /// The incarnation number that the epoch log granted to this run of the node. It is zero until granted, and the
+    /// node coordinates no writes until then.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
@@ -171,7 +173,8 @@ pub struct Node {
     dot_counter: u64,
     /// The counter that generates message tags, disk job ids and random numbers.
     serial: Serial,
-    /// The operations that this node coordinates, by the tag that correlates their requests and answers.
+    /// The operations that this node coordinates, keyed by tag. A tag is the id that matches the owners' answers to an
+    /// operation.
     ops: BTreeMap<Tag, Op>,
     /// The memory used by operations that have not replied yet.
     ops_bytes: usize,

@@ -37,8 +37,8 @@ impl Node {
             .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
         {
             RingMatch::Same => {}
-            // The coordinator may have used an outdated ring. Answer `StaleEpoch`, so that it retries with the new
-            // ring.
+            // This process never saw the ring of the coordinator's epoch, so that ring may be outdated. Answer
+            // `StaleEpoch`, so that the coordinator retries with the current ring.
             RingMatch::Unknown => return self.decline(step, from, &message, None),
             RingMatch::Other => {
                 self.record_fork(from);
@@ -91,7 +91,7 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request with the reason `refused`. If that is `None`, answers that the peer's epoch is stale.
+    /// Refuses a peer's request. The answer carries the reason `refused`, or is `StaleEpoch` if `refused` is `None`.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
@@ -122,8 +122,8 @@ impl Node {
                 step.out.push(Effect::Disk(Job::List(ListJob { job, ask })));
                 return;
             }
-            // The coordinator is in an older epoch, in which this read may have been valid. Answer `StaleEpoch`, so
-            // that the coordinator retries.
+            // The coordinator is in an older epoch, in which this node may have owned the requested keys. Answer
+            // `StaleEpoch`, so that the coordinator retries.
             Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < current => PageOutcome::StaleEpoch { current },
             Err(refused) => PageOutcome::Refused(refused),
         };
@@ -166,15 +166,15 @@ impl Node {
     /// Returns the refusal for a write that is so old that tombstone GC may have purged a later delete. Storing such a
     /// write could bring back a deleted value.
     fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
-        // A process that has just started may not know yet how far tombstone GC has advanced.
+        // Answer `Busy` just after a start, while this node can't tell yet which writes are too old for tombstone GC.
         if !self.knows_purged() || !write.fresh && self.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // For a client's write, the epoch was already checked, so only the timestamp can be too old. The coordinator
-        // can retry with a later timestamp.
+        // A client's write (`fresh`) has already passed the epoch check, so only its timestamp can be too old. Answer
+        // `StaleTimestamp`, so that the coordinator retries with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -235,8 +235,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // Only a new write that this node coordinates lacks a dot. The hybrid logical clock has just ticked for this
-        // write, so its reading is a unique basis for the dot.
+        // A zero counter marks a new write of this node that has no dot yet. The dot allocator needs a clock reading
+        // that is unique to the write. The latest reading is unique, because the clock has just ticked for this write.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -269,7 +269,7 @@ impl Node {
 pub(crate) struct OwnerWrite {
     pub(crate) key: Key,
     pub(crate) version: Version,
-    /// The dots that the version supersedes.
+    /// The dots of the earlier versions that this write replaces.
     pub(crate) superseded: Context,
     /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
     pub(crate) fresh: bool,

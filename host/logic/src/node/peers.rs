@@ -22,7 +22,8 @@ pub(crate) struct Peer {
     pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,
-    /// The connection broke after the peer's last message. The peer may have restarted with another release.
+    /// Whether the connection broke after the peer's last message. If so, the peer may have restarted, and may now run
+    /// another release.
     pub(crate) may_have_restarted: bool,
 }
 
@@ -102,7 +103,8 @@ impl Node {
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
-                // Earlier releases do not send the id of the client's connection.
+                // A peer on an earlier release forwards no id of the client's connection. Use the peer's node id
+                // instead.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, ..request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);

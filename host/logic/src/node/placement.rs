@@ -69,7 +69,7 @@ impl Node {
         self.forked.insert(peer);
     }
 
-    /// Returns the peers that were seen with a different ring in the same epoch since the last call.
+    /// Returns and clears the set of peers whose ring differed from this node's ring in the same epoch.
     pub fn take_forked(&mut self) -> BTreeSet<NodeId> {
         core::mem::take(&mut self.forked)
     }
@@ -137,8 +137,8 @@ impl Node {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // A read must also restart if its starting epoch is too old. A reconnect resends the read with the current
-            // epoch, but the answers from the starting epoch still count.
+            // A read also restarts if owners no longer accept the epoch in which it began. Resending the read in the
+            // current epoch is not enough, because answers from the old epoch would still count towards its quorum.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

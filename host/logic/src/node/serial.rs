@@ -8,7 +8,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 #[derive(Debug)]
 pub(crate) struct Serial {
     last: u64,
-    /// Seed of the random numbers.
     seed: u64,
 }
 
@@ -18,7 +17,7 @@ impl Serial {
         Self { last: start, seed }
     }
 
-    /// The number that the counter allocated last.
+    /// The most recently allocated number, without advancing the counter.
     pub(crate) const fn last(&self) -> u64 {
         self.last
     }

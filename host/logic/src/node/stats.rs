@@ -13,7 +13,8 @@ pub struct Stats {
     pub records_fetched: u64,
     /// Slow reads that were hedged by asking all owners.
     pub hedges: u64,
-    /// Records sent to owners that lacked them, by [`Cause`]. A read repair counts once per owner.
+    /// The number of records sent to owners that lacked them, with one counter for each [`Cause`]. A read repair of
+    /// several owners counts once for each owner.
     pub repairs: [u64; Cause::ALL.len()],
     /// Read repairs that were skipped: too many were in flight, or the owner was unreachable or busy.
     pub repairs_dropped: u64,
@@ -63,10 +64,10 @@ pub struct Load {
 /// Why a hint was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HintDropped {
-    /// The stored hints reached their size limit, or the hint jobs reached their count limit.
+    /// The stored hints reached their size limit, or too many disk jobs for hints were running.
     NoSpace,
-    /// The local store refused to store the hint. For a hint addressed to this node itself, the store may instead have
-    /// refused the write in the hint.
+    /// This node's store failed to store the hint. Or the hint was addressed to this node itself, and the store refused
+    /// the hinted write.
     Store,
     /// The stored hint is corrupt.
     Damaged,
@@ -77,7 +78,7 @@ pub enum HintDropped {
 }
 
 impl HintDropped {
-    /// All reasons, in the order of [`Stats::hints_dropped`].
+    /// All reasons for dropping a hint, in the order of their counters in [`Stats::hints_dropped`].
     pub const ALL: [Self; 5] = [Self::NoSpace, Self::Store, Self::Damaged, Self::Refused, Self::Removed];
 
     /// The name of the reason for dropping a hint, as a label in metrics and human-readable output.
@@ -109,7 +110,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All causes, in the order of [`Stats::repairs`].
+    /// All causes of a repair, in the order of their counters in [`Stats::repairs`].
     pub const ALL: [Self; 5] = [Self::Stale, Self::Absent, Self::OwnDisk, Self::Hint, Self::Sync];
 
     /// The name of the cause of a repair, as a label in metrics and human-readable output.

@@ -26,7 +26,7 @@ pub(super) const FORMAT: &[u8] = &[2];
 pub(super) const PAGES: &[u8] = &[1];
 /// The key prefix of the log of digest changes.
 pub(super) const LOG: &[u8] = &[2];
-/// The exclusive end of the key range that holds the log of digest changes.
+/// The first key after all entries of the log of digest changes. Range scans of the log end here.
 pub(super) const LOG_END: &[u8] = &[3];
 
 const BITMAP_BYTES: usize = BUCKETS as usize / 8;

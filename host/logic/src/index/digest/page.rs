@@ -23,7 +23,7 @@ pub(super) type PageId = (PartitionId, KeyspaceId);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Page {
     base: Part,
-    /// The digests of the latest one or two consecutive epochs, oldest first.
+    /// The bucket digests of the latest epoch, preceded by those of the previous epoch if there are any.
     epochs: Vec<(Epoch, Part)>,
     /// The first commit that changed these digests since their last checkpoint. `None` if the checkpoint is up to date.
     pub(super) dirty: Option<u64>,
@@ -47,7 +47,7 @@ impl Page {
         own.map_or(&mut self.base, |(_, digests)| digests).add(delta.bucket, delta.digest);
     }
 
-    /// Merges the digests of all but the latest two epochs into `base`.
+    /// Adds the digests of all but the latest two epochs to `base`, the combined digests of old epochs.
     fn fold(&mut self) {
         let kept = self.newest().0.saturating_sub(1);
         while let Some((epoch, _)) = self.epochs.first().filter(|(epoch, _)| epoch.0 < kept) {
@@ -82,8 +82,8 @@ impl Page {
         true
     }
 
-    /// Returns (epoch, digests) pairs in storage order. The first pair combines all old epochs under epoch 0. Each
-    /// recent epoch follows in its own pair.
+    /// Returns this page's digests as (epoch, digests) pairs, in the order in which they are stored. The first pair has
+    /// epoch 0, and holds the sum of all old epochs. Each of the latest two epochs may follow as its own pair.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
@@ -100,8 +100,8 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// The cost of writing a checkpoint of these digests. The unit is digest changes: this many logged changes pay for
-    /// the checkpoint.
+    /// The number of digest changes that must be logged before these digests are checkpointed. The number grows with
+    /// the size of the checkpoint, which bounds the checkpoint bytes written per change.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)

@@ -5,15 +5,15 @@ use super::zeroed;
 use crate::model::id::BUCKETS;
 use alloc::vec::Vec;
 
-/// With more nonzero digests than this, a [`Part`] switches to the dense form.
+/// A [`Part`] with more nonzero digests than this switches from a sparse list to an array of all buckets.
 const SPARSE_MAX: usize = 128;
 
 /// One digest for each bucket, all zero by default.
 #[derive(Clone, Debug)]
 pub(super) enum Part {
-    /// The nonzero digests, ordered by bucket.
+    /// (bucket, digest) pairs for the buckets whose digest is not zero, ordered by bucket.
     Sparse(Vec<(u16, u128)>),
-    /// All digests, indexed by bucket.
+    /// The digest of every bucket, including zero digests. The index is the bucket number.
     Dense(Vec<u128>),
 }
 
@@ -23,7 +23,7 @@ impl Default for Part {
     }
 }
 
-/// Compares the digests, regardless of the sparse or dense form.
+/// Two values are equal if they hold the same digests, even if one is stored sparsely and the other densely.
 impl PartialEq for Part {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())

@@ -15,10 +15,10 @@ use core::ops::ControlFlow;
 /// commits trigger enough checkpoints to keep the log bounded.
 const ENTRY_COST: usize = 3;
 
-/// The minimum number of obsolete log entries that are deleted together.
+/// Obsolete entries of the digest log are deleted only once at least this many have accumulated.
 const TRIM_EVERY: u64 = 1_024;
 
-/// A recomputation reports its progress each time it has read this many records.
+/// While the digests are recomputed from the records, progress is reported once per this many records.
 const PROGRESS_EVERY: u64 = 1_024;
 
 /// The maximum number of digest checkpoints that one engine batch stores after the digests were recomputed.
@@ -35,7 +35,7 @@ struct Staged {
     trimmed: u64,
 }
 
-/// All digests of one node, and the state of their stored pages and delta log.
+/// All anti-entropy digests of one node. Also tracks which digest checkpoints and logged changes are on disk.
 #[derive(Debug, Default)]
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
@@ -44,12 +44,12 @@ pub struct DigestTable {
     dirty: BTreeSet<(u64, PageId)>,
     /// Whether the store has the entry that marks its digests as valid.
     marked: bool,
-    /// The number of the next commit. The first commit has number 1.
+    /// The sequence number of the next commit to the digest log. Numbering starts at 1.
     next: u64,
     /// The budget for writing checkpoints. Each logged digest change adds to it, and each checkpoint subtracts its
     /// cost.
     credit: usize,
-    /// Log entries with a lower commit number have been deleted.
+    /// The entries of the digest log with a commit number below this value have been deleted.
     trimmed: u64,
     staged: Option<Staged>,
 }
@@ -62,7 +62,7 @@ impl DigestTable {
     /// When the store can't read or write. An interrupted rebuild starts over at the next call.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
         let table = Self::open_with_progress(store, keyspaces, &mut |_| true)?;
-        // This progress callback never cancels, so `table` is never `None`.
+        // `table` is `None` only if the progress callback cancels the recomputation, and the callback above never does.
         Ok(table.unwrap_or_default())
     }
 
@@ -137,8 +137,8 @@ impl DigestTable {
         Ok(intact.then_some(table))
     }
 
-    /// Replaces the stored digests with the pages in memory. The format marker is written last, so an interrupted
-    /// rebuild starts over.
+    /// Replaces the stored digests with the digests in memory. The entry that marks the stored digests as valid is
+    /// written last. After an interruption that entry is missing, so the next start recomputes the digests.
     fn rewrite(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
             // Delete the old digests in key order. Their validity marker has the lowest key, so it is deleted first.
@@ -192,7 +192,8 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // Leave the current commit out of the checkpoint, because that commit may still fail.
+            // The checkpoint includes only the digest changes of earlier commits, because the current commit may still
+            // fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
             credit = left;
@@ -204,7 +205,8 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // Cap the unused budget for checkpoint writes. It would otherwise grow while there is nothing to checkpoint.
+        // Each logged digest change earns credit for writing checkpoints. Cap the unused credit, or it would keep
+        // growing while there is nothing to checkpoint.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
@@ -252,8 +254,8 @@ impl DigestTable {
         Some(digests)
     }
 
-    /// Returns the deltas that correct a bucket's digests. `records` has the correct digests, recomputed from the
-    /// store.
+    /// Returns the changes that correct a bucket's digests in this table. The argument `records` holds the correct
+    /// digests, recomputed from the stored records.
     #[must_use]
     pub fn corrections(
         &self,
@@ -300,8 +302,8 @@ impl DigestTable {
         left.map(|((partition, _), _)| *partition)
     }
 
-    /// Returns those of `buckets` whose digests are wrong. `records` has the correct digests, recomputed from the
-    /// store.
+    /// Returns the buckets within `buckets` whose digests in this table are wrong. The argument `records` holds the
+    /// correct digests, recomputed from the stored records.
     #[must_use]
     pub fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16> {
         let mut found: Contributions = BTreeMap::new();
@@ -335,7 +337,7 @@ impl DigestTable {
         self.pages.range(all).map(|((_, keyspace), page)| (*keyspace, page))
     }
 
-    /// The number of log entries that recovery would read.
+    /// The number of entries in the log of digest changes. A restart would read all of them.
     #[must_use]
     pub fn log_entries(&self) -> u64 {
         self.next.saturating_sub(self.trimmed)

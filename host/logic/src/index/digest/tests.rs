@@ -95,7 +95,7 @@ fn stored_digests_are_loaded_instead_of_recomputed() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Runs random sequences of writes, full disks, restarts and power cuts.
+    /// The digests must match the records after any random sequence of writes, full disks, restarts and power cuts.
     #[test]
     fn the_digests_always_match_the_records(acts in prop::collection::vec(act(), 1..40)) {
         let disk = Disk::default();
@@ -162,7 +162,8 @@ fn cached_and_stored_metadata_give_the_same_contributions() {
     assert_ne!(contributions(&cached)[0], contributions(&cached)[1]);
 }
 
-/// If the hash changed, owners that run different releases would never have equal digests.
+/// Pins the hash that a version adds to its bucket's digest. If a release changed this hash, owners on different
+/// releases would never have equal digests.
 #[test]
 fn a_contribution_never_changes() {
     let row = Row::of(&version(3, 7, Hlc(0x0192_5D3A_7F00_0001), Some("a value")));
@@ -282,7 +283,7 @@ fn damaged_or_missing_digests_are_recomputed() {
         disk.apply(vec![change], Durability::Sync).unwrap();
         disk.restart();
         assert_matches_records(&disk, 3);
-        // The next start must load the recomputed digests.
+        // After another restart, the digests must still equal those computed from the records.
         disk.restart();
         let (_, loaded) = (assert_matches_records(&disk, 3), DigestTable::open(&disk, COPIES).unwrap());
         assert!(all(&loaded, 3) == all(&disk.recomputed(), 3));

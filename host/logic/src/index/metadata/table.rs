@@ -20,15 +20,15 @@ pub const META_BYTES: usize = size_of::<Entry>() + 16;
 pub struct Fingerprint(u64, u64);
 
 impl Fingerprint {
-    /// Hashes an engine key. All fingerprints in one table must use the same secret.
+    /// Hashes a record's key for the metadata cache. All keys in one cache must be hashed with the same `secret`.
     #[must_use]
     pub fn of(secret: &[u8; 16], key: &[u8]) -> Self {
         let (first, second) = SipHasher13::new_with_key(secret).hash(key).as_u64();
         Self(first, second)
     }
 
-    /// A byte of the key's hash that selects a shard of the cache. It is independent of the key's position within the
-    /// shard.
+    /// Returns the byte of the key's hash that selects a shard of the metadata cache. The hash table within a shard
+    /// uses other bits of the hash.
     #[must_use]
     pub const fn shard(self) -> u8 {
         self.1 as u8
@@ -45,7 +45,7 @@ struct Single {
     node: u32,
     incarnation: u32,
     epoch: u32,
-    /// The size of the value in bytes, plus 2. A tombstone is encoded as 1.
+    /// Holds 1 for a tombstone. Otherwise holds the size of the value in bytes plus 2, so that 0 and 1 stay reserved.
     size: NonZeroU32,
 }
 
@@ -268,7 +268,8 @@ mod tests {
     }
 
     proptest! {
-        /// The table may evict any entry, but a hit always returns the value that was last put.
+        /// The metadata cache may evict any entry, but a hit always returns the metadata that was last stored for the
+        /// key.
         #[test]
         fn the_table_is_never_stale_and_never_exceeds_its_limit(steps in prop::collection::vec(prop_oneof![
             12 => (0..40u64, any_meta()).prop_map(|(number, meta)| Step::Put(number, meta)),

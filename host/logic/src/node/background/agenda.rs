@@ -13,12 +13,12 @@ pub(crate) struct Due<T> {
     pub(crate) task: T,
 }
 
-/// When the next task is due; `None`: there is none.
+/// Returns the earliest time at which a task in `agenda` is due, or `None` if no task is scheduled.
 pub(crate) fn next_wake<T>(agenda: impl Iterator<Item = Due<T>>) -> Option<MonoUs> {
     agenda.map(|due| due.at).filter(|at| *at < MonoUs::MAX).min()
 }
 
-/// The first task of the list that is due now.
+/// Returns the first task in `agenda` that is due at `now`.
 pub(crate) fn next_due<T>(mut agenda: impl Iterator<Item = Due<T>>, now: MonoUs) -> Option<T> {
     agenda.find(|due| due.at <= now).map(|due| due.task)
 }

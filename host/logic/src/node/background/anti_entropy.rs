@@ -91,7 +91,7 @@ struct Remaining {
     ages: VecDeque<Age>,
     /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
-    /// Whether this node's disk has rejected a received version in an earlier session of this comparison.
+    /// Whether this node failed to store a version that the other owner sent earlier in this comparison.
     is_refused: bool,
 }
 
@@ -107,10 +107,11 @@ pub(crate) enum Purpose {
     Gc(Epoch),
 }
 
-/// What a comparison waits for.
+/// The event that a running anti-entropy comparison needs before it can continue.
 #[derive(Debug)]
 enum WaitingFor {
-    /// The comparison waits for this node's disk. Holds the number of pending writes, or zero while waiting for a read.
+    /// The comparison waits for this node's disk. The number counts the pending writes. Zero means that a read is
+    /// pending.
     Disk(usize),
     /// The comparison waits until the rate limit allows it to send this request.
     Budget(SyncAsk),
@@ -159,7 +160,8 @@ impl Node {
         self.anti_entropy.last_write.insert(partition, now);
     }
 
-    /// Recomputes the pairs to compare, after the ring or the keyspaces may have changed.
+    /// Recomputes the (partition, other owner) pairs that anti-entropy compares. Runs after the ring or the keyspaces
+    /// may have changed.
     pub(crate) fn sync_cluster(&mut self, step: &mut Step<'_>) {
         let widest = self.state.widest();
         let mut pairs = BTreeMap::new();
@@ -429,8 +431,8 @@ impl Node {
                 left_out += record.versions().len();
                 continue;
             };
-            // Track repeated repairs only for installed resolver plugins, to detect nondeterminism. Built-in resolvers
-            // are tested with each release.
+            // Repeated repairs of one record reveal a nondeterministic resolver. Track them only for resolver plugins,
+            // because the built-in resolvers are tested with each release.
             if policy.role.resolves_on_write() && self.state.plugins.contains_key(&policy.resolver) {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
@@ -449,8 +451,8 @@ impl Node {
             for version in taken {
                 let (key, dot) = (key.clone(), version.dot);
                 let plain = OwnerWrite::plain(key, version, Context::default(), false, durability);
-                // Attach the superseded dots only to the record's last write. The dots delete old versions, which must
-                // stay until all their replacements are stored.
+                // Each received version is a separate write. Attach the record's superseded dots only to the last of
+                // these writes. The dots delete old versions, which must stay until all their replacements are stored.
                 let asked = if beside.len() + 1 == all && !superseded.is_empty() {
                     OwnerWrite { replaces, superseded: superseded.clone(), required_dots: beside.clone(), ..plain }
                 } else {
@@ -514,8 +516,8 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // Keep only a quarter of the remaining retries, because an attempt that times out is slower than one
-            // that is refused.
+            // A timed-out comparison takes longer than a refused one. So cut the remaining retries to a quarter, to
+            // limit the total time spent on retries.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}

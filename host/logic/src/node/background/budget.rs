@@ -24,7 +24,7 @@ impl Budget {
         if rate == 0 { MonoUs::MAX } else { self.full_at.saturating_sub(BURST_US) }
     }
 
-    /// Charges bytes that were sent, received or read.
+    /// Takes `bytes` out of the token bucket, which refills at `rate` bytes per second.
     pub(crate) fn spend(&mut self, now: MonoUs, bytes: usize, rate: u64) {
         let us = (bytes as u64).saturating_mul(1_000_000) / rate.max(1);
         self.full_at = self.full_at.max(now).saturating_add(us);

@@ -1,4 +1,4 @@
-//! Gives a background activity access to the state of this node.
+//! Gives background work, such as scrub, access to the state of this node.
 
 use crate::cluster::State;
 use crate::model::id::{NodeId, PartitionId};
@@ -21,7 +21,7 @@ pub(crate) struct NodeContext<'a> {
 }
 
 impl NodeContext<'_> {
-    /// Whether messages can be sent to this node now.
+    /// Whether this node has an open connection for sending messages to the peer `node`.
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.linked)
     }

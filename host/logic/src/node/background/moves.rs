@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 use leave::Kept;
 use sweep::Sweep;
 
-/// The progress of one partition's move.
+/// The progress of moving one partition to or from this node.
 #[derive(Debug)]
 struct Progress {
     phase: Phase,
@@ -44,7 +44,7 @@ impl Progress {
 #[derive(Debug)]
 struct Incoming {
     progress: Progress,
-    /// The old owners that this node has compared the partition with during the current change.
+    /// The old owners from which this node has fetched the partition during the current ring change.
     compared: BTreeSet<NodeId>,
 }
 
@@ -58,7 +58,7 @@ struct Outgoing {
     /// The last disk job that must finish before the handover starts. Jobs up to this id may contain writes that this
     /// node accepted while it was an owner.
     barrier: JobId,
-    /// The records stay on disk until this time, although they were handed over.
+    /// After the handover to the new owners, this node keeps the partition's records on disk until this time.
     kept_until: Option<MonoUs>,
     /// The keyspaces whose records this node deletes from the partition; `None`: all keyspaces.
     only: Option<KeyspaceFilter>,
@@ -175,8 +175,8 @@ impl Node {
             let of = |(owners, needed): (Vec<NodeId>, usize)| {
                 (owners.iter().filter(|owner| one.compared.contains(owner)).count(), needed)
             };
-            // Keyspaces with different replication factors move separately. Report the group of keyspaces that has the
-            // most owners left to compare with.
+            // Keyspaces are grouped by replication factor, and each group moves separately. Report the progress of the
+            // group that has the most old owners left to fetch from.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
             show(*partition, Way::In, &one.progress, worst.0, worst.1)
         });
@@ -201,8 +201,9 @@ impl Node {
         self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
 
-    /// Returns the old owners to fetch a partition from, grouped by replication factor. Each group also has the number
-    /// of owners to fetch from. That number overlaps every write quorum, so the fetch misses no write.
+    /// Returns the old owners to fetch a partition from, grouped by replication factor. Each group also states how many
+    /// of its owners this node must fetch from. That count is based on N - W + 1, because any N - W + 1 owners overlap
+    /// every write quorum. So the fetch misses no write.
     fn moves_sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
@@ -263,7 +264,8 @@ impl Node {
         }
         self.moves.owned = owned;
         self.moves_update_copies(now);
-        // If this node owns records again, cancel their handover. A deletion that has already started continues.
+        // Cancel the handover of records that this node owns again. If their deletion has already started, let it
+        // continue.
         let Moves { owned, outs, kept, .. } = &mut self.moves;
         let is_left = |partition: &PartitionId, out: &mut Outgoing| {
             if out.progress.phase == Phase::Dropping {
@@ -426,7 +428,7 @@ impl Node {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();
         if first_job.is_some_and(|job| job <= one.barrier) {
-            // A write that this node accepted as an owner may not be on disk yet.
+            // Postpone the handover: a write that this node accepted while it was an owner may not be on disk yet.
             self.moves_postpone(step.now.mono_us, partition, Way::Out, None);
             return;
         }
@@ -451,12 +453,12 @@ impl Node {
         };
         self.advance(way, partition, Phase::Comparing(node));
         if let Some(progress) = self.progress(way, partition) {
-            // An owner is reachable, so an earlier `Unreachable` error is out of date.
+            // This node has found a reachable owner, so clear any `Unreachable` error from the move's status.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
         if !self.sync_start_full(step, (partition, node), purpose) {
-            // The transfer can't start yet, for example because anti-entropy is comparing this partition with the same
-            // owner.
+            // The partition's transfer can't start yet, so retry later. For example, anti-entropy may be comparing this
+            // partition with the same owner.
             self.advance(way, partition, Phase::Waiting);
             self.moves_postpone(now, partition, way, None);
         }
@@ -511,8 +513,8 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // Count the handover for all higher replication factors too. An owner at one factor is also an
-                    // owner at every higher factor.
+                    // `node` has received the keyspaces with replication factor `copies` or higher. Record the handover
+                    // for all these factors. An owner at one factor is also an owner at every higher factor.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));

@@ -46,7 +46,7 @@ pub struct ScrubStats {
     pub records: u64,
     /// The number of bytes that scrub has read.
     pub bytes: u64,
-    /// Records that were found damaged, each once.
+    /// The number of records that were found damaged. A record that is found again before its repair counts once.
     pub damaged: u64,
     /// Buckets whose records pass their checksums but don't match the digests of what was written.
     pub altered: u64,
@@ -71,9 +71,9 @@ enum Action {
     /// Compare the partition with each other owner. Restart its running comparisons, which may already be past the
     /// damaged records.
     CompareAgain(PartitionId),
-    /// Hand over and then delete this node's leftover records of a partition. Applies to keyspaces with replication
-    /// factor `copies`. Only scrub finds damaged leftovers: the regular search uses the digests, which omit damaged
-    /// records.
+    /// This node has a damaged record in a partition that it no longer owns. Hand over and then delete the partition's
+    /// records in the keyspaces with replication factor `copies`. Partition moves can't find such a record, because
+    /// they rely on the digests, which omit damaged records.
     HandOver { partition: PartitionId, copies: u8 },
 }
 
@@ -100,7 +100,7 @@ struct Distrust {
     buckets: BTreeSet<u16>,
     /// Owners with which the partition has not been compared yet.
     owners_left: BTreeSet<NodeId>,
-    /// When to retry the comparisons with `owners_left`.
+    /// When to retry comparing the corrupt partition with the owners in `owners_left`.
     retry_at: MonoUs,
 }
 
@@ -159,14 +159,13 @@ impl Scrubber {
         self.distrusted.get(&place.partition).is_some_and(|distrust| distrust.buckets.contains(&place.bucket))
     }
 
-    /// Whether this record is readable but possibly outdated: a repair may have lost a write that this node
-    /// acknowledged.
+    /// Whether the record of `key` is readable but may be outdated. A record that is restored from other owners may
+    /// lack a write that this node acknowledged.
     pub(crate) fn may_lack_writes(&self, key: &Key) -> bool {
         self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether any selected record may be missing a write that this node acknowledged. The predicate `is_there` selects
-    /// the records by key.
+    /// Whether any record whose key satisfies the predicate `is_there` may lack a write that this node acknowledged.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
@@ -274,8 +273,8 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // If the store failed to mark restored records as verified, they are compared with the other owners again
-            // after a restart.
+            // A failed `Trust` job needs no retry. Its restored records stay marked as unverified on disk, so after a
+            // restart this node compares them with the other owners again.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }
@@ -390,7 +389,7 @@ impl Scrubber {
         if distrust.owners_left.is_empty() {
             distrust.owners_left = node.other_owners(partition);
         }
-        // Without another owner there is nothing to compare with.
+        // If the partition has no other owner, no copy exists to repair it from. Treat the local records as intact.
         if distrust.owners_left.is_empty() {
             self.trust(node, partition);
         }

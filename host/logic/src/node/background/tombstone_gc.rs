@@ -35,14 +35,14 @@ const ENTERED_KEPT: usize = 4;
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node can't report its write timestamps for the epoch that tombstone GC waits for. A restart since that epoch
-    /// has erased this information.
+    /// The node started after the epoch that tombstone GC waits for. So the node does not know the highest timestamp
+    /// that it issued in that epoch, and can't report it.
     RecentlyStarted,
     /// The node still coordinates writes from the epoch that it has to report, or from an earlier epoch.
     Writes,
     /// The node still stores a hint for this owner from the epoch that it has to report, or from an earlier epoch.
     Hints(NodeId),
-    /// The node's store failed while the node checked it for old hints.
+    /// A disk error occurred while the node searched its store for hints from old epochs.
     Store,
     /// The node has no old writes or hints left, but the epoch log has not applied its `Drained` report yet.
     Proposed,
@@ -73,12 +73,12 @@ enum LoadState {
 /// The progress of this node's next report that it has no writes or hints left from an old epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
-    /// The node waits until this time before it checks for writes and hints of old epochs.
+    /// No check is running. At this time the node next checks whether writes or hints of old epochs remain.
     Idle(MonoUs),
     /// A disk job checks for leftover hints, before the node reports an old epoch as drained.
     Checking,
-    /// The node has no writes or hints left up to this watermark. It repeats this report until the epoch log applies
-    /// it.
+    /// The node has no unfinished writes and no hints at or below this watermark. The node proposes a `Drained` entry
+    /// until the epoch log has applied one.
     Done(Watermark),
 }
 
@@ -89,7 +89,7 @@ enum Task {
     /// Mark this epoch as closed. The node has finished all writes that it accepted for the epoch, and refuses new
     /// ones.
     Close(Epoch),
-    /// Check whether this node still coordinates writes or stores hints of the watermark's epoch or an earlier epoch.
+    /// Check whether this node has unfinished writes or stored hints from the given watermark's epoch or earlier.
     Drain(Watermark),
     /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
@@ -126,7 +126,7 @@ pub(crate) struct TombstoneGc {
     closed: Epoch,
     /// The epoch in which this process was granted its incarnation.
     granted: Option<Epoch>,
-    /// The latest epochs that this node entered, each with the node's clock at that moment.
+    /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
     entered: VecDeque<(Epoch, Hlc)>,
     /// This node's promise to tombstone GC: all new writes and all newly accepted hints will exceed this timestamp.
     promised_clock: Hlc,
@@ -192,8 +192,8 @@ impl TombstoneGc {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Forgets the tombstone purge progress of a partition that this node has deleted. The partition's GC watermark on
-    /// disk is already gone.
+    /// Forgets how far the tombstones of a partition were purged, after this node has deleted the partition. The
+    /// deletion has already removed the partition's GC watermark from disk.
     pub(crate) fn dropped(&mut self, partition: PartitionId) {
         self.purged.remove(&partition);
         self.purging.remove(&partition);
@@ -234,7 +234,8 @@ impl Node {
             .any(|watermark| version.epoch <= watermark.epoch || !causal && version.written <= watermark.clock)
     }
 
-    /// The timestamp that a new write to the partition must exceed, so that it is newer than all purged tombstones.
+    /// Returns the timestamp that a new write to the partition must exceed. The write is then newer than all purged
+    /// tombstones.
     pub(crate) fn timestamp_lower_bound(&self, partition: PartitionId) -> Hlc {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
@@ -427,8 +428,8 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // Raise the minimum timestamp for new hints before the disk job checks the stored hints. The minimum then also
-        // applies to hints that arrive during the job.
+        // Raise the minimum timestamp of new hints first, and only then start the disk job that searches for old hints.
+        // Otherwise an old hint could arrive during the search and be missed.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
         self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
@@ -490,7 +491,7 @@ impl Node {
                 self.gc.purged.insert(partition, watermark);
                 self.purge_cluster();
             }
-            // The purge failed; it restarts after a pause.
+            // The disk job failed to purge the tombstones. Retry after a pause.
             _ => self.gc.purge_at += self.limits.move_retry_ms * 1_000,
         }
     }

@@ -14,8 +14,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether an owner's hints can be delivered now. If the owner has left, hints that counted towards a quorum go to
-    /// the new owners.
+    /// Whether the hints for `owner` can be delivered now. If `owner` has left the cluster, the hints that counted
+    /// towards a sloppy quorum go to the current owners of their keys.
     fn is_deliverable(&self, owner: NodeId, pending: &HintCount) -> bool {
         if self.state.members.contains_key(&owner) {
             pending.count > 0 && self.is_linked(owner)
@@ -41,7 +41,8 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // The hint is obsolete: other owners stored the write, and the partition's new owner has copied their data.
+        // The hint's target no longer owns the partition. A hint that did not count towards a quorum is then obsolete.
+        // Other owners stored the write, and the new owner has copied their data.
         if !hint.counted {
             return None;
         }
@@ -180,7 +181,7 @@ impl Node {
                 queue.finished.push(kept);
                 self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // The remaining refusals are permanent, so drop the hint. `NotApplied` never comes from a peer, and is
+            // Every other refusal is permanent, so drop the hint. A peer never answers `NotApplied`; that variant is
             // listed only to make the match exhaustive.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
@@ -204,8 +205,8 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // If the owner was busy, restart delivery at the first hint. Otherwise continue after the refused hints,
-            // which would block the rest. The next scan retries the refused hints.
+            // If the owner was busy, restart delivery at the first stored hint. Otherwise skip the refused hints, so
+            // that they don't block later hints. The next pass over the stored hints retries the refused ones.
             queue.after = queue.after.filter(|_| !busy);
             // Pause only briefly if the busy owner accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
@@ -258,8 +259,8 @@ impl Node {
         }
     }
 
-    /// The original owners of the hints in flight to `node`. After a partition move, `node` can receive hints that were
-    /// stored for a former owner.
+    /// Returns the owners whose hints are in flight to `node`. This is normally only `node` itself. After a partition
+    /// move, `node` can also receive hints that were stored for a former owner.
     fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
     }

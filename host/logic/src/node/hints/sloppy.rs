@@ -148,8 +148,8 @@ impl Node {
         let (sent_in, current) = (hint.version.epoch, self.state.epoch);
         match verdict.and_then(|()| self.store_hint(step, hint, durability, waiter)) {
             Ok(()) => {}
-            // The coordinator may have used an outdated ring. Answer `StaleEpoch`, so that it retries with the new
-            // ring.
+            // The write is from an earlier epoch, so the coordinator may have used an outdated ring. Answer
+            // `StaleEpoch`, so that the coordinator retries with the new ring.
             Err(Refused::NotOwner) if sent_in < current => {
                 self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current });
             }

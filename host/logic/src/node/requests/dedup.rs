@@ -45,7 +45,8 @@ const PAUSE_US: MonoUs = 1_500_000;
 /// After a process pause, the node treats all CRDT operations as possible retries for this long. An operation may have
 /// waited in a socket buffer during the pause.
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
-/// How long the coordinator of a retry waits before it asks a replica again about earlier attempts.
+/// The interval at which a coordinator repeats its question to a replica: whether the replica has already applied a
+/// retried CRDT operation.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
 /// The maximum number of rounds in which a retry tries to fence off other attempts of its operation. A round fails if a
 /// concurrent retry has a later fencing timestamp.
@@ -59,7 +60,8 @@ pub(crate) struct DedupOp {
     operation: Bytes,
     id: ReceiptId,
     claim: Hlc,
-    /// The number of rounds in which this retry has asked the replicas to fence off other attempts of the operation.
+    /// How many times this retry has sent a fencing timestamp to the replicas, to block other attempts of the same
+    /// operation.
     claims: u8,
     /// The replicas that have not yet reported whether they applied an earlier attempt.
     unanswered: BTreeSet<NodeId>,
@@ -70,8 +72,8 @@ pub(crate) struct DedupOp {
 pub(crate) struct DedupResult {
     /// The fencing timestamp of the retry. The replicas have promised to apply no attempt with an earlier timestamp.
     pub(crate) claim: Hlc,
-    /// Set if a replica has applied an earlier attempt. Holds the dot of a version that includes the operation, and
-    /// that replica's record.
+    /// Set if a replica has already applied the operation. Holds the dot of the version that the operation produced,
+    /// and the replica's current record.
     pub(crate) known: Option<(Dot, Record)>,
 }
 
@@ -99,7 +101,7 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Creates an empty table for the fencing timestamps of up to `max` operations, and of at least one.
+    /// Creates an empty table for the fencing timestamps of up to `max` operations. A `max` of zero is treated as one.
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let ring = (RingDigest::default(), 0);
@@ -147,8 +149,8 @@ impl DedupOp {
 impl Node {
     /// Records when members were removed and when the ring changed. Both decide which nodes a retry must ask.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup the previous cluster state is empty, so all removed members seem newly removed. Skip the members
-        // that left before the deduplication period.
+        // At startup the previous cluster state is empty, so every removed member seems newly removed. Skip the members
+        // that left more than `KEPT_MS` ago, because retries are deduplicated only for that long.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -198,7 +200,8 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // The margin is twice the maximum clock skew: once for skew between nodes, and once for skew between a node and
+        // The client's clock dated the operation, and a node's clock dated each replica's failure. So compare the two
+        // times with a margin of twice the maximum clock skew. This covers skew between nodes, and between a node and
         // the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
@@ -334,7 +337,7 @@ impl Node {
             WriteOutcome::StaleTimestamp { .. } => {
                 self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
-            // After any other answer, the retry timer asks this replica again.
+            // Ignore all other answers. A timer will ask this replica again whether it has applied the operation.
             _ => {}
         }
         true
@@ -344,7 +347,7 @@ impl Node {
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
         let dedup = DedupResult { claim: op.claim, known };
-        // The quorum read is a new running operation, so check the node's limit on running operations again.
+        // The quorum read starts as a separate operation, so it must pass the node's limit on running operations.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

@@ -37,7 +37,8 @@ impl Node {
         self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
     }
 
-    /// Starts a validated request. `Ok` means that the reply was sent, or that a running operation will send it.
+    /// Starts a client request that has passed validation. After `Ok`, the caller must not reply: the reply was already
+    /// sent, or a running operation will send it.
     fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
         let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
@@ -74,7 +75,7 @@ impl Node {
             (Target::Key(key, _), _) => self.route_key(request, key, is_forwarded),
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
             (Target::Span(span), _) => Ok(self.route_span(span, is_forwarded)),
-            // The items of a batch are routed one by one later.
+            // This node coordinates every batch request itself, and later routes each item separately.
             (Target::Items(_), _) => Ok(Route::Local),
         }
     }
@@ -98,7 +99,8 @@ impl Node {
         }
         let reaches_owner =
             || self.state.owners_of(partition, keyspace).all().iter().any(|owner| self.is_reachable(*owner));
-        // Fallback nodes can store a sloppy write without any owner.
+        // If no owner is reachable, a non-owner may coordinate a sloppy write, because fallback nodes can store the
+        // write.
         let is_local = is_owner || request.sloppy && !reads && !needs_owner && !reaches_owner();
         Ok(if is_local { Route::Local } else { Route::Forward(place) })
     }

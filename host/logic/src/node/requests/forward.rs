@@ -137,7 +137,8 @@ impl Node {
         }
     }
 
-    /// The error for a request whose outcome is unknown, as when the owner that it was forwarded to does not reply.
+    /// Builds the timeout error for a request whose outcome is unknown. For example, this node forwarded the request to
+    /// an owner and got no reply.
     pub(crate) fn unknown_outcome(&self, request: &Request) -> OpError {
         let Some((keyspace, _)) = request.operation.place(self.state.partition_bits) else { return OpError::NoOwner };
         let write = !request.operation.reads();

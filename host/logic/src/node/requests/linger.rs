@@ -9,7 +9,8 @@ use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{ReadOutcome, Tag, WriteOutcome};
 
-/// How an operation ended. This decides whether it waits for slow owners, repairs stale owners or leaves hints.
+/// How an operation ended. The ending decides the follow-up work: waiting for slow owners, read repair and storing
+/// hints.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Success,
@@ -39,7 +40,8 @@ impl Node {
                 // reconnects during the wait, the write is sent there too.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
-                // Keep the write while the local store allocates its dot, because hints and retries need that dot.
+                // Keep the write operation while the local store is allocating the write's dot. Hints and retries need
+                // that dot.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
@@ -105,7 +107,7 @@ impl Node {
         op.is_allocating_dot()
     }
 
-    /// Handles an owner's answer to a write whose client already has its reply.
+    /// Handles an owner's answer to a write, when the answer arrives after the coordinator has replied to the client.
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.lacks_dot() {

@@ -112,7 +112,8 @@ impl Node {
         match next {
             Next::Wait => {}
             Next::Ask(asks) => self.list_from(step, tag, asks),
-            // The owners changed during the read, so its quorum does not count.
+            // The partition's owners changed during the read, so the answers may be from former owners. Restart the
+            // read.
             Next::Read | Next::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
             Next::Lost(error) => self.finish(step, tag, Err(error)),
             Next::Read => self.merge_pages(step, tag),

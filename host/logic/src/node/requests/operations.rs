@@ -136,7 +136,7 @@ impl Node {
         Some(op)
     }
 
-    /// Fails an operation with the error that this node is overloaded.
+    /// Fails an operation with a `Busy` error, which reports that this node is overloaded.
     pub(crate) fn reject_busy(&mut self, step: &mut Step<'_>, tag: Tag) {
         let operations = self.operations() as u64;
         self.finish(step, tag, Err(OpError::Busy { operations }));

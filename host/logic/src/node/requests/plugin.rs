@@ -42,15 +42,15 @@ pub(crate) struct PluginOp {
     pending: Option<PendingCall>,
 }
 
-/// What the keyspace's plugin does with the result of the quorum read.
+/// The call to make to the keyspace's plugin once a quorum read has returned the key's versions.
 #[derive(Debug)]
 pub(crate) enum PluginCall {
     /// The resolver merges the siblings for a get.
     Merge,
     /// The data type plugin answers this query of a client.
     View(Bytes),
-    /// The data type plugin applies this operation. For a retry, the replicas have already reported on earlier
-    /// attempts.
+    /// The data type plugin applies this CRDT operation. For a retry, the second field reports whether a replica has
+    /// already applied the operation.
     Apply(Bytes, Option<DedupResult>),
 }
 
@@ -58,7 +58,7 @@ pub(crate) enum PluginCall {
 #[derive(Debug)]
 enum PendingCall {
     View,
-    /// The resolver merges these siblings.
+    /// The resolver plugin is merging the siblings in `versions`.
     Merge {
         versions: Vec<Version>,
         context: Option<Context>,
@@ -245,14 +245,15 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
-        // Skip the error if the client marked the request as a retry. Every node deduplicates a marked request, so the
-        // client may safely try another node.
+        // Return no "outcome unknown" error if the client marked the request as a retry. Every node deduplicates such a
+        // request, so the client may safely try another node.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Reports how this node handled an earlier attempt of the CRDT operation: by forwarding or by coordinating it.
-    /// `None` if this node saw no attempt, or can serve the retry itself.
+    /// Returns whether this node forwarded or coordinated an earlier attempt of a CRDT operation. Returns `None` if
+    /// this node saw no earlier attempt. Also returns `None` if this node coordinated the attempt and is still an
+    /// owner.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
@@ -312,6 +313,6 @@ pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
 pub(crate) enum EarlierAttempt {
     /// This node forwarded the operation's earlier attempt to an owner.
     Forwarded,
-    /// This node coordinated the operation's earlier attempt, and no longer owns the partition.
+    /// This node coordinated an earlier attempt of the operation, but has since stopped being an owner of the key.
     Here,
 }

@@ -8,7 +8,8 @@ use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use alloc::vec::Vec;
 
-/// The interval at which a read with a session token retries, until an owner has the version that the session has seen.
+/// The interval between retries of a read with a session token. The read is retried while the owners return only
+/// versions older than the one that the session has seen.
 const RETRY_INTERVAL_US: u64 = 100_000;
 
 impl Node {
@@ -26,9 +27,11 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the minimum timestamp that a read must see for its session. Returns zero if `timestamp_min` is at or
-    /// below the GC watermark. All owners agree up to the watermark, and the version that the session saw may be a
-    /// purged tombstone.
+    /// Returns the minimum timestamp that a read with a session token must find. This is `timestamp_min`, the latest
+    /// timestamp that the session has seen.
+    ///
+    /// Returns zero (no minimum) if `timestamp_min` is at or below the GC watermark. No owner is stale up to the
+    /// watermark. Also, the session may have seen a tombstone that has since been purged.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -126,7 +129,7 @@ impl Node {
     pub(crate) fn advance_read(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
         match next {
             get::Next::Wait => {}
-            // The owners changed during the read, so its quorum does not count.
+            // The key's owners changed during the read, so the answers may be from former owners. Restart the read.
             get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
             get::Next::Done(reply) => {
                 if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {

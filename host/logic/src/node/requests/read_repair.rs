@@ -39,7 +39,7 @@ impl Repairs {
         }
     }
 
-    /// Forgets the repairs whose deadline has passed.
+    /// Stops tracking the read repairs that got no answer before their deadline.
     pub(crate) fn expire(&mut self, now_us: MonoUs) {
         while let Some((_, tag)) = self.until.front().copied().filter(|(at, _)| *at <= now_us) {
             self.answered(tag);

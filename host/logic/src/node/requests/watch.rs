@@ -42,7 +42,8 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Leaves watchers to the other owners for a while if this node's store could not store a write.
+    /// Stops serving watches for a while if `outcome` shows that this node's store failed a write. The other owners
+    /// serve the watches meanwhile.
     pub(crate) const fn pause_if_refused(&mut self, now_us: MonoUs, outcome: &WriteOutcome) {
         if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
             self.paused_until = now_us + STORE_PAUSE_US;
@@ -93,8 +94,8 @@ impl Node {
                 if self.watches.log.waiting() >= self.limits.watched_partitions_max {
                     return Err(OpError::Busy { operations: self.operations() as u64 });
                 }
-                // Wait only half of the remaining time, so that the reply reaches a forwarding node before that node
-                // times out.
+                // Let the long poll wait for only half of the time until its deadline. If another node forwarded the
+                // poll, the reply then reaches that node before its timeout.
                 let (tag, deadline) = (self.next_tag(), step.now.mono_us.midpoint(deadline));
                 self.watches.log.wait(tag, poll.span.clone());
                 self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
@@ -197,8 +198,8 @@ impl Node {
         }
     }
 
-    /// Copies missing versions from other owners to the local store, during a rescan of watched keys. Without the copy,
-    /// a delayed write could later show the watcher an older version.
+    /// Stores locally the versions that a watch's rescan found only on other owners. Otherwise an older, delayed write
+    /// could later be stored here, and the watcher would see the key go back in time.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -213,8 +214,8 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // Only anti-entropy may copy versions below the GC watermark. The watcher retries until anti-entropy has
-            // copied them.
+            // Only anti-entropy may copy versions below the GC watermark. Answer `Busy` for such a version, so that the
+            // watcher retries until anti-entropy has copied it.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -222,8 +223,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Attach the causal context only to the last write. The context deletes the superseded versions, so all the
-            // versions that replace them must be stored first.
+            // Each missing version is a separate write. Attach the record's superseded dots only to the last of these
+            // writes. The dots delete old versions, which must stay until all their replacements are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }

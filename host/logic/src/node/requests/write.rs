@@ -27,11 +27,12 @@ use bytes::Bytes;
 pub(crate) enum Update {
     Put(Bytes),
     Delete,
-    /// An operation on a data type, with the quorum read that it starts from.
+    /// An encoded CRDT operation, and the state of the key to which the operation is applied.
     Apply(Bytes, ApplyInput),
 }
 
-/// The input of an operation on a data type: the result of its quorum read, and for a retry the deduplication result.
+/// The state to which a CRDT operation is applied: the versions that a quorum read returned. For a retry, `dedup`
+/// reports whether a replica has already applied the operation.
 pub(crate) struct ApplyInput {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
@@ -39,8 +40,10 @@ pub(crate) struct ApplyInput {
 }
 
 impl ApplyInput {
-    /// Builds the CRDT operation for the local store. Also returns the causal context that the operation supersedes,
-    /// and the fencing timestamp if the operation is a retry.
+    /// Prepares a CRDT operation for the local store. Returns three values:
+    /// - the operation with its input versions,
+    /// - the causal context that the resulting write supersedes,
+    /// - for a retry, the timestamp that fences off earlier attempts.
     fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
         let Self { versions: mut seen, mut context, dedup } = self;
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
@@ -149,7 +152,8 @@ impl Node {
                 apply.action = ApplyAction::Rewrite(dot);
             }
         } else if op.policy.causal && op.superseded.covers(dot) {
-            // The client has read the version of the earlier attempt, and now overwrites it.
+            // The client has already read the version that the earlier attempt wrote. So this write is a new write that
+            // overwrites that version, and must not reuse its dot.
         } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
         } else {
@@ -212,8 +216,8 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // Once the client has its reply, send the write as a repair, which owners accept even if they have a newer
-        // version. This is safe: the write is already ordered after all previously acknowledged writes.
+        // After the reply to the client, send the write as a repair. An owner accepts a repair even if the owner has a
+        // newer version. This is safe, because the write is already ordered after all previously acknowledged writes.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -254,8 +258,8 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // If an owner reports the highest possible timestamp, its record is corrupt, and no retry could exceed that
-        // timestamp. Count the answer as a refusal.
+        // An owner that reports the highest possible timestamp has a corrupt record. No retry could exceed that
+        // timestamp, so count the owner's answer as a refusal.
         let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -274,7 +278,8 @@ impl Node {
                 self.awaiting_epoch.insert(tag, epoch);
             }
             put::Next::AwaitEpoch { .. } => self.retimestamp(step, tag, Hlc::ZERO),
-            // The owners changed during the write, so its quorum does not count.
+            // The key's owners changed during the write, so the acknowledgements may be from former owners. Restart the
+            // write.
             put::Next::Done(_) if self.is_outdated(tag) => self.retimestamp(step, tag, Hlc::ZERO),
             put::Next::Done(reply) => self.finish(step, tag, reply),
         }
@@ -293,7 +298,8 @@ impl Node {
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
-            // The keyspace was dropped, and with it any copy of this write.
+            // The keyspace was dropped, so no stored copy of this write survives. Report a definite failure, not an
+            // unknown outcome.
             Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }

@@ -161,7 +161,7 @@ fn a_later_boot_fences_this_process() {
 fn an_answer_to_the_previous_process_is_ignored() {
     let mut before = solo();
     let asked = before.submit(put("v"));
-    // The node restarts. Owners may still answer the requests of the previous process.
+    // Restart the node. The owners may still answer requests that the node sent before the restart.
     let mut state = formed(3, (3, 2, 2));
     state.members.get_mut(&NodeId(1)).unwrap().boot_id = 0x5EED_0000_0000_0000_0000_0004;
     let mut after = Solo::member(1, &formed(3, (3, 2, 2)));
@@ -185,7 +185,8 @@ fn an_answer_to_the_previous_process_is_ignored() {
     assert_eq!(reply(&out), None, "no owner has stored this write yet");
 }
 
-/// A member that was declared dead may still run, with stale data. Counting its answer could hide newer writes.
+/// A member that was declared dead may still be running, with stale data. If its answer counted towards a read quorum,
+/// the read could miss newer writes.
 #[test]
 fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     let mut state = formed(3, (3, 2, 2));

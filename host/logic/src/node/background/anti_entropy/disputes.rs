@@ -12,12 +12,13 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of keys that are tracked.
+/// Maximum number of keys for which this node counts repeated anti-entropy repairs.
 const KEYS_MAX: u64 = 512;
 /// A record counts as disputed between its owners once anti-entropy has received the record this many times. A few
 /// repeats are normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
 const TIMES_MIN: u32 = 5;
-/// A key is forgotten if its record does not arrive again within this many anti-entropy periods.
+/// The count of a key's repeated repairs is discarded if the record does not arrive again within this many anti-entropy
+/// periods.
 const PERIODS: u64 = 4;
 
 /// A record as another owner sent it.

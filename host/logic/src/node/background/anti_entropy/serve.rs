@@ -22,7 +22,8 @@ pub(super) struct ServedRequest {
     /// The number of received versions that are still being written. The request's disk read starts after these writes.
     left: usize,
     then: Option<Work>,
-    /// Whether the request belongs to a partition move. If so, this node flushes its store before responding.
+    /// Whether the peer sent this anti-entropy request for a partition move. If so, this node flushes its store before
+    /// it responds.
     is_move: bool,
     /// The number of received versions that this node did not store.
     refused: u32,
@@ -97,8 +98,8 @@ impl Node {
             return Some(SyncAnswer::Refused(SyncRefused::RingMismatch));
         }
         let shared = self.copies_shared_with(range.partition, peer);
-        // A former owner may hand a partition over to this node. This node must then own the partition in every
-        // keyspace that the handover includes.
+        // Accept a handover from a former owner only if this node owns the partition in every keyspace that is handed
+        // over.
         let hands_over = || {
             let mine = self.state.copies_at(self.me, range.partition);
             range.age == Age::Any && mine.is_some_and(|mine| mine <= range.copies_min)
@@ -156,8 +157,8 @@ impl Node {
             Found::Sketches(_) | Found::Differences { .. } | Found::Failed => SyncAnswer::Refused(SyncRefused::Store),
         };
         if served.is_move {
-            // Flush before responding: during a move the requesting node relies on this node's copy, and may delete its
-            // own.
+            // During a partition move, flush the store before responding. After the response, the requesting node may
+            // delete its own copy of the records.
             self.anti_entropy.served.insert(own, ServedRequest { answer: Some(answer), ..served });
             let job = self.new_job(JobFor::Sync(own));
             step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));

@@ -187,8 +187,8 @@ impl Node {
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // Run a tombstone purge, which stores the partition's GC watermark. This node may already own the deleted
-            // partition again, and anti-entropy needs that watermark.
+            // The deletion also removed the partition's stored GC watermark. Run a tombstone purge to store the
+            // watermark again. Anti-entropy needs the watermark if this node has already regained the partition.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;

@@ -43,7 +43,7 @@ fn growing_within(limits: &Limits) -> TestCluster {
     cluster
 }
 
-/// A retention period that is longer than a ring change takes.
+/// How long nodes keep a partition after handing it over, in these tests. A ring change finishes well within this time.
 const KEPT_MS: u64 = 60_000;
 
 /// Four nodes, of which three still retain the partitions that moved to the fourth.
@@ -96,8 +96,8 @@ fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     check_everything_is_where_it_belongs(&cluster);
 }
 
-/// Storage engines rewrite the data around deleted keys. Dropping in key order rewrites each part of the disk only
-/// once.
+/// A storage engine rewrites the data next to deleted keys. If partitions are dropped in key order, the engine rewrites
+/// each part of the disk only once.
 #[test]
 fn a_node_drops_partitions_one_at_a_time_in_key_order() {
     let mut cluster = growing();
@@ -406,7 +406,7 @@ fn a_write_in_flight_when_a_change_begins_gets_a_quorum_in_both_rings() {
     };
     let put = Request::new(Operation::Put { key: key.clone(), value });
     cluster.feed(coordinator, Input::Client { ticket, request: put });
-    // The write was sent under the old ring, but reaches the owners after they have applied the change.
+    // The coordinator sent the write under the old ring. The owners switch to the new ring before the write arrives.
     cluster.apply_due();
     let written = cluster.replies.iter().find_map(|(to, reply)| match reply {
         Ok(Answer::Written { written, .. }) if *to == ticket => Some(*written),

@@ -18,7 +18,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The name on status pages and in metrics.
+    /// The name of this kind of disk fault, as shown on status pages and in metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -21,7 +21,7 @@ pub(super) struct Fetch {
     pub(super) key: Key,
     /// Owners that have not answered yet.
     unanswered: BTreeSet<NodeId>,
-    /// The records that the owners have returned.
+    /// The copies of the damaged record that the other owners have returned.
     found: Vec<Record>,
     /// Whether an owner with the whole partition has responded. Only such an owner can prove that the record is absent.
     is_reliable: bool,
@@ -58,8 +58,8 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Skip dead owners, or the fetch would wait forever. Replacing a dead owner needs a partition move, and the
-        // damaged record blocks that move.
+        // Do not ask owners that were declared dead, or the fetch would never end. A dead owner is replaced only by a
+        // partition move, and that move waits until the damaged record is restored.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -109,7 +109,7 @@ impl Scrubber {
                 fetch.is_reliable |= serves_reads;
                 fetch.found.push(record);
             }
-            // The responding owner's copy is damaged too, so stop waiting for that owner.
+            // The responding owner's copy of the record is damaged too. Stop waiting for a copy from that owner.
             ReadOutcome::Refused(Refused::DamagedRecord) => {
                 fetch.is_reliable |= serves_reads;
                 fetch.unanswered.remove(&from);
@@ -126,8 +126,9 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // Restore the record if an owner returned a copy, or if an owner with the whole partition reported it absent.
-        // Otherwise the record stays damaged: its reads fail, and the next full scrub retries.
+        // Replace the damaged record if another owner returned a copy. Also replace it if an owner that stores the
+        // whole partition reported the key as absent. Otherwise the record stays damaged: reads of it fail until a
+        // later full scrub restores it.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }

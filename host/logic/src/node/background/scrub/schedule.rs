@@ -21,13 +21,13 @@ enum Task {
     /// Verify the next restored record by comparing its partition with the other owners. The writes that were in flight
     /// during the restore have ended.
     CompareRestored,
-    /// Persist that restored records were verified to lack no write.
+    /// Record on disk that restored records have been verified: they lack no acknowledged write.
     TrustComplete,
     /// Reread a bucket that looked damaged in a scan, to rule out a concurrent write as the cause.
     CheckSuspect,
-    /// Scan records, starting at this bucket.
+    /// Check stored records for corruption, starting at this partition and bucket.
     Scan(Place),
-    /// Start a scan of all records of this node.
+    /// Start a full scrub, which checks all records of this node for corruption.
     StartPass,
 }
 
@@ -68,7 +68,7 @@ impl Scrubber {
         }
     }
 
-    /// When [`Self::poll`] must run next.
+    /// When the scrubber's next task is due. The node must call [`Self::poll`] at that time.
     pub(crate) fn next_wake(&self, limits: &Limits) -> Option<MonoUs> {
         agenda::next_wake(self.agenda(limits))
     }

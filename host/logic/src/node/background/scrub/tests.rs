@@ -76,7 +76,8 @@ fn a_pass_respects_the_rate_limit() {
     let mut cluster = equal(&Limits { scrub_bytes_per_second: 4 << 10, ..limits() });
     cluster.nodes.get_mut(&NodeId(2)).unwrap().0.scrub.next_pass = 0;
     cluster.advance(8_000);
-    // The rate limit charges at least 4 KiB for each partition, and allows an initial burst of one second.
+    // The scrub may read 4 KiB per second, and each partition counts as at least 4 KiB. So 8 seconds cover about 8
+    // partitions, plus one for the initial burst that the rate limit allows.
     let done = stats(&cluster, 2).partitions_done;
     assert!((7..=10).contains(&done), "{done} partitions");
     cluster.advance(10_000);

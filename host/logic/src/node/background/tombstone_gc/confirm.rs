@@ -20,10 +20,11 @@ use alloc::vec::Vec;
 /// How far this node is in confirming, for tombstone GC, that a partition is in sync with its other owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
-    /// The partition waits for capacity to run anti-entropy, or for an unreachable owner.
+    /// The partition's comparison has not started: too many anti-entropy sessions are running, or an owner is
+    /// unreachable.
     #[default]
     Waiting,
-    /// An anti-entropy session compares the partition with this owner.
+    /// This node is comparing the partition with the given owner, in an anti-entropy session.
     Comparing(NodeId),
     /// The partition is in sync with all other owners. An fsync and a report to the epoch log are still to do.
     Compared,
@@ -32,7 +33,8 @@ enum Phase {
 /// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The epoch up to which the owners must agree. Zero until the first comparison starts.
+    /// The partition's owners must have identical records up to this epoch before its GC watermark can advance. Zero
+    /// until the first comparison starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
@@ -45,7 +47,8 @@ impl Node {
     pub(super) fn confirm_cluster(&mut self, step: &Step<'_>) {
         let now = step.now.mono_us;
         if self.gc.changes != self.state.changes {
-            // A ring change has begun, so earlier comparisons may have been with other owners and don't count.
+            // A ring change has begun, so partitions may have new owners. Discard the comparisons made with the earlier
+            // owners.
             self.gc.changes = self.state.changes;
             for partition in self.gc.confirming.keys().copied().collect::<Vec<_>>() {
                 self.unconfirm(partition);
@@ -75,7 +78,8 @@ impl Node {
         is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
     }
 
-    /// Discards the comparisons that tombstone GC has made for a partition, and starts over after a pause.
+    /// Forgets with which owners this node has compared a partition for tombstone GC. After a pause, the node compares
+    /// the partition with all other owners again.
     fn confirm_restart(&mut self, now: MonoUs, partition: PartitionId) {
         self.unconfirm(partition);
         self.gc.confirming.insert(partition, Confirming::default());
@@ -201,7 +205,8 @@ impl Node {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // Skip a partition whose comparisons with its other owners restarted during the fsync.
+            // If the partition's comparisons restarted while the fsync ran, the fsync does not cover them. Skip that
+            // partition.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }

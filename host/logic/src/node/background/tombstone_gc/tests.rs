@@ -31,7 +31,8 @@ fn epochs(cluster: &mut TestCluster, count: u64) {
     }
 }
 
-/// Three nodes that have run long enough to report to tombstone GC that their first epochs have no writes in flight.
+/// Returns a cluster of three nodes that has run for four epochs. Tombstone GC already knows that the first epochs have
+/// no writes in flight.
 fn running_cluster() -> TestCluster {
     let mut cluster = TestCluster::new(&limits());
     epochs(&mut cluster, 4);
@@ -84,7 +85,8 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
         );
     }
     assert!(merge_writes(cluster.disk(2).ports(&FakeResolver::Work), &jobs(timestamp.0 + 1, None)).0[0].is_stored());
-    // Run an extra epoch, so that the nodes' clocks pass the tombstone's timestamp. Idle nodes' clocks stand still.
+    // The hybrid logical clocks of idle nodes stand still. Run one extra epoch, so that these clocks pass the
+    // tombstone's timestamp.
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);
@@ -157,7 +159,7 @@ fn a_node_is_not_drained_of_an_epoch_while_it_keeps_a_hint_of_it() {
     let version = Version { epoch, ..version(1, 9, timestamp, Some("hinted")) };
     let Version { dot, written, .. } = version;
     let partition = key("k").place(PARTITION_BITS).partition;
-    // The hint's owner, node 9, does not exist. So the hint is never delivered.
+    // The hint is addressed to node 9, which does not exist. So the hint is never delivered.
     let id = crate::protocol::job::HintId { owner: NodeId(9), partition, epoch, written, dot };
     let kept = crate::protocol::job::Hint { id, key: key("k"), version, superseded: Context::default(), counted: true };
     let work = |work| [crate::protocol::job::HintJob { job: JobId(1), work }];

@@ -83,8 +83,8 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Logging of these keys starts only now, so an existing watch cursor may have missed changes. Skip one log
-            // position to invalidate such cursors.
+            // Changes of these keys were not logged until now, so a watcher with an existing cursor may have missed
+            // some. Advance the log's position by one, so that all existing cursors for these keys count as too old.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
