@@ -32,7 +32,8 @@ pub(crate) const FIRST: KeyspaceId = KeyspaceId(2);
 
 /// A causal keyspace that keeps siblings.
 pub(crate) const CARTS: KeyspaceId = KeyspaceId(3);
-/// A keyspace with N = 1. It exists only in [`COPIES`], not in the cluster state.
+/// A keyspace with N = 1. The test disks know this keyspace through [`COPIES`], but the test cluster's state does not
+/// list it.
 pub(crate) const ALONE: KeyspaceId = KeyspaceId(4);
 /// A keyspace of the data type [`Tallies`].
 pub(crate) const TALLIES: KeyspaceId = KeyspaceId(5);
@@ -205,7 +206,8 @@ impl Read for Disk {
         let of = |((t, key), value): (&(Table, Bytes), &Bytes)| {
             (*t == table && within(key)).then(|| (key.clone(), value.clone()))
         };
-        // Collect first and release the lock, because the visitor may read from the disk.
+        // Copy the entries and release the lock before calling `visit`, because `visit` may read from this test disk
+        // again.
         let found: Vec<_> = self.state().now.range(from..).map_while(of).collect();
         for (key, value) in found {
             self.scanned.fetch_add(1, Relaxed);
@@ -266,11 +268,11 @@ impl Store for Disk {
 pub(crate) enum FakeResolver {
     /// Resolves conflicts by the rule of the keyspace.
     Work,
-    /// Every call fails.
+    /// Every call to the resolver returns an error.
     Fail,
     /// The resolver picks a version by an index that is out of range.
     Nonsense,
-    /// The resolver returns one verdict too few, or a merge that keeps no version.
+    /// The resolver returns an invalid result: fewer verdicts than conflicts, or a merge that keeps no version.
     Short,
     /// Simulates a node that lacks the resolver plugin.
     Missing,
@@ -383,7 +385,7 @@ pub(crate) fn key(name: &str) -> Key {
     Key { keyspace: LWW, partition_key: Bytes::copy_from_slice(name.as_bytes()), sort_key: Bytes::new() }
 }
 
-/// The version of write number `counter` of `node`.
+/// Builds a test version whose dot has the given `node` and `counter`.
 pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>) -> Version {
     Version {
         dot: Dot { node: NodeId(node), incarnation: Incarnation(node), counter },

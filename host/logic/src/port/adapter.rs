@@ -7,7 +7,8 @@ use alloc::vec::Vec;
 /// `ends[i]`, and begins where row `i - 1` ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
-    /// The names of all rows, concatenated. A name identifies its row's value uniquely within the store.
+    /// The names of all values, concatenated. A name is a byte string that identifies one value uniquely within the
+    /// store.
     pub names: Vec<u8>,
     /// For each row, the offset at which its name ends in the concatenated names.
     pub name_ends: Vec<u32>,
@@ -28,7 +29,7 @@ impl Rows {
         self.ends.is_empty()
     }
 
-    /// Adds a row whose name is the concatenation of the pieces in `name`.
+    /// Appends a value. The name that identifies the value in the store is the concatenation of the pieces in `name`.
     pub fn push(&mut self, name: &[&[u8]], value: &[u8]) {
         name.iter().for_each(|piece| self.names.extend_from_slice(piece));
         self.name_ends.push(end(&self.names));
@@ -41,7 +42,6 @@ impl Rows {
         column(&self.values, &self.ends)
     }
 
-    /// Iterates over the names of all rows, in order.
     pub fn names(&self) -> impl Iterator<Item = &[u8]> {
         column(&self.names, &self.name_ends)
     }

@@ -152,7 +152,7 @@ impl Columns {
         start..self.ends[i] as usize
     }
 
-    /// The dot of the version in a row.
+    /// The dot of the version at index `row`.
     #[must_use]
     pub fn dot(&self, row: usize) -> Dot {
         let (node, incarnation) = (NodeId(self.nodes[row]), Incarnation(self.incarnations[row]));

@@ -90,7 +90,7 @@ pub enum OpError {
         if *offset_ms < 0 { "behind" } else { "ahead of" }
     )]
     ClockOff { offset_ms: i64 },
-    /// Too many owners run a release that does not support the request.
+    /// Too many of the key's owners run an older software release that does not support the request.
     #[error(
         "{} a release that does not support this request or one of its options; nothing was done. Upgrade {}, then \
          send the request again",
@@ -112,12 +112,14 @@ fn forming(joined: u32, expected: u32) -> String {
     }
 }
 
-/// The unit that the error message for an exceeded limit shows: bytes for a size, and none for a count.
+/// Returns the unit for the error message about the exceeded limit `what`: " bytes" for a size, and nothing for a
+/// count.
 fn unit(what: &str) -> &'static str {
     if what.starts_with("the number") { "" } else { " bytes" }
 }
 
-/// Explains why the outcome of an earlier attempt is unknown. `silent` lists the nodes that did not answer.
+/// Builds the error text for a retry that can't determine whether an earlier attempt was applied. `silent` lists the
+/// nodes that did not answer the deduplication query.
 fn attempt(silent: &[NodeId]) -> String {
     if silent.is_empty() {
         return "another attempt of this operation is under way on another node".into();
@@ -141,7 +143,7 @@ fn runs(nodes: &[NodeId]) -> String {
     alloc::format!("{} {}", names(nodes), if nodes.len() == 1 { "runs" } else { "run" })
 }
 
-/// The advice in the error message for too many siblings.
+/// Returns the part of the "too many siblings" error message that tells the user what to do.
 const fn siblings_advice(causal: bool) -> &'static str {
     if causal {
         "Read the key, merge its siblings, and write the result with the context of that answer"
@@ -151,7 +153,7 @@ const fn siblings_advice(causal: bool) -> &'static str {
     }
 }
 
-/// The clause of an error message that reports how many fallback nodes stored hints.
+/// Formats the number of fallback nodes that stored a hint, for use in an error message. Empty if the number is zero.
 fn hints_clause(hints: u8) -> String {
     match hints {
         0 => String::new(),

@@ -23,7 +23,8 @@ pub enum SyncAsk {
         /// The root digest of the compared records on the owner that started anti-entropy.
         root: u128,
     },
-    /// Sends finer digests of the hash buckets that differ, and asks which records in those buckets differ.
+    /// Asks which records differ in the hash buckets whose digests don't match. Each bucket is divided into slices, and
+    /// the request carries one digest per slice.
     Sketches {
         range: Range,
         /// Seeds every hash of the session, so that a hash collision does not recur in the next session.
@@ -44,7 +45,8 @@ pub enum SyncAsk {
         /// at the beginning.
         after: Bytes,
     },
-    /// Requests all records of the hash buckets in which the sender has no records.
+    /// Requests all records of the given hash buckets, for example because those buckets are empty on the requesting
+    /// owner.
     Pull {
         range: Range,
         /// The hash buckets whose records are requested, in ascending order.
@@ -68,13 +70,14 @@ pub enum SyncAnswer {
     Lists {
         /// One list of record hashes for each bucket in which the owners differ.
         lists: Vec<List>,
-        /// How many of the request's buckets this answer covers. The requester must send the remaining buckets again.
+        /// The number of requested hash buckets that this answer covers. The requester must ask again for the other
+        /// buckets.
         covered: u32,
     },
-    /// Records that the owner that started anti-entropy may lack.
+    /// Records that the answering owner sends to the requesting owner, which may lack them.
     Records {
         records: Vec<(Key, Record)>,
-        /// Whether further records did not fit into this message.
+        /// Whether the answer was truncated at the message size limit, so that more records remain.
         more: bool,
         /// The storage key after which the next request for records resumes.
         next: Bytes,
@@ -93,8 +96,8 @@ pub enum SyncRefused {
     /// The answering owner has reached its limit of concurrent anti-entropy requests.
     #[error("it is busy with other comparisons")]
     Busy,
-    /// The answering owner can't compute digests for the requested epoch. Its digests already include records of a
-    /// later epoch.
+    /// The answering owner can't compute digests for the requested epoch. The owner's digests already include records
+    /// of a later epoch, which can't be separated out.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
     /// According to the answering node's ring, one of the two nodes does not own the partition.
@@ -126,7 +129,7 @@ pub const SLICE_BITS_MAX: u8 = 12;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
-    /// The hash bucket is divided into 2^bits slices. The value is copied from the request.
+    /// The hash bucket is divided into 2^`bits` slices, as the anti-entropy request specified.
     pub bits: u8,
     /// The slices of the bucket in which the two owners' digests differ, in ascending order.
     pub slices: Vec<u16>,
@@ -136,8 +139,10 @@ pub struct List {
     pub more: bool,
 }
 
-/// Identifies records of a bucket by their fingerprints: 64-bit hashes of the session's seed, the key and the record
-/// digest. With 32 bits, a transfer of two million records would occasionally lose a record to a collision.
+/// Identifies records of a hash bucket by their fingerprints.
+///
+/// A fingerprint is a 64-bit hash of the anti-entropy session's seed, the key and the record's digest. With only 32
+/// bits, a transfer of two million records would occasionally miss a record because of a collision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prints {
     pub bucket: u16,

@@ -34,12 +34,16 @@ pub enum Message {
         /// Set once a majority has stored this client write, which makes its timestamp final. The owner must then merge
         /// the write even if the stored record has a later timestamp.
         ordered: bool,
-        /// The digest of the coordinator's ring in the version's epoch. The owner checks the digest only for client
-        /// writes. A repair may carry a version that is older than any known ring.
+        /// A hash of the ring, by which the owner detects that the coordinator has a different ring. The hashed ring is
+        /// that of the epoch in `version`.
+        ///
+        /// The owner checks the hash only for client writes. A repair may carry a version from an epoch whose ring is
+        /// no longer known.
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
-        /// For the result of a data type operation: the id that the owner stores with it, to deduplicate retries.
+        /// Set if the written value results from a data type operation: the id of that operation. The owner stores the
+        /// id to recognize retries.
         receipt: Option<ReceiptId>,
     },
     /// The coordinator of a retried data type operation asks an owner whether it has already stored that operation. The
@@ -61,7 +65,8 @@ pub enum Message {
         version: Version,
         /// The dots of the older versions that the hinted write supersedes.
         superseded: Context,
-        /// The digest of the coordinator's ring in the version's epoch.
+        /// A hash of the ring, by which the fallback node detects that the coordinator has a different ring. The hashed
+        /// ring is that of the epoch in `version`.
         ring_digest: RingDigest,
         /// The durability that the fallback node must reach before it acknowledges.
         durability: Durability,
@@ -73,7 +78,7 @@ pub enum Message {
         tag: Tag,
         key: Key,
         epoch: Epoch,
-        /// The digest of the coordinator's ring in `epoch`.
+        /// A hash of the ring of `epoch`, by which the owner detects that the coordinator has a different ring.
         ring_digest: RingDigest,
         /// Whether to return the whole record or its digest.
         want: Want,
@@ -84,7 +89,7 @@ pub enum Message {
     List {
         tag: Tag,
         epoch: Epoch,
-        /// The digest of the coordinator's ring in `epoch`.
+        /// A hash of the ring of `epoch`, by which the owner detects that the coordinator has a different ring.
         ring_digest: RingDigest,
         ask: PageAsk,
     },
@@ -105,7 +110,8 @@ pub enum Message {
     /// A request of an anti-entropy session, in which an owner compares its records with another owner.
     Sync {
         tag: Tag,
-        /// The digest of the sender's ring in the epoch of the request.
+        /// A hash of the ring of the request's epoch, by which the receiver detects that the sender has a different
+        /// ring.
         ring_digest: RingDigest,
         ask: SyncAsk,
     },
@@ -155,17 +161,17 @@ pub enum WriteOutcome {
     Stored,
     /// The local store has stored the version and allocated its dot. Peers never send this outcome.
     DotAllocated {
-        /// The counter of the allocated dot.
+        /// The counter in the dot that the new version received.
         counter: u64,
     },
     /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
-        /// The counter of the allocated dot.
+        /// The counter in the dot that the new version received.
         counter: u64,
         /// The state of the data type after the operation.
         state: Bytes,
-        /// The dots that the new version supersedes. They cover all versions from the local store and from the quorum
-        /// read.
+        /// The dots that the new version supersedes: those of all versions in the local record and in the coordinator's
+        /// quorum read.
         superseded: Context,
         /// The data type's reply to the client.
         reply: Option<Bytes>,
@@ -180,7 +186,7 @@ pub enum WriteOutcome {
         /// The latest timestamp in the record.
         latest: Hlc,
     },
-    /// The owner no longer accepts writes from the version's epoch.
+    /// The write was created in an old epoch, from which the owner no longer accepts writes.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,
@@ -204,7 +210,8 @@ pub enum ReadOutcome {
     Record(Record),
     /// The digest of the owner's record.
     Digest(u64),
-    /// The node no longer accepts reads from the request's epoch, or has lost the partition since that epoch.
+    /// The owner rejected the read. Either the request's epoch is too old, or the owner has lost the partition since
+    /// that epoch.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,
@@ -216,7 +223,8 @@ pub enum ReadOutcome {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PageOutcome {
     Page(Page),
-    /// The node no longer accepts reads from the request's epoch, or has lost the partition since that epoch.
+    /// The owner rejected the read. Either the request's epoch is too old, or the owner has lost the partition since
+    /// that epoch.
     StaleEpoch {
         /// The owner's epoch.
         current: Epoch,

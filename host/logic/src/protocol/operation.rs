@@ -55,10 +55,10 @@ macro_rules! kinds {
         pub enum OperationKind { $($kind,)* }
 
         impl OperationKind {
-            /// All kinds, in the order of their discriminants.
+            /// All kinds of client operation, in the order of their declaration.
             pub const ALL: [Self; [$($name,)*].len()] = [$(Self::$kind,)*];
 
-            /// The name of the kind in metric labels and in the audit log.
+            /// The name under which this kind of operation appears in metric labels and in the audit log.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$kind => $name,)* }

@@ -92,7 +92,8 @@ impl Span {
 /// The offset in an engine key at which the partition key ends and the sort key begins.
 #[must_use]
 pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
-    // The partition key ends with 00 01, and a 00 within it is followed by FF.
+    // In an engine key, the bytes 00 01 terminate the partition key. A 00 byte within the partition key is escaped as
+    // 00 FF, and so can't be mistaken for the terminator.
     let ends = |pair: &[u8]| pair == [0, 1];
     Some(8 + engine_key.get(8..)?.windows(2).position(ends)? + 2)
 }
@@ -121,7 +122,7 @@ pub enum Show {
     Values,
     /// Keys with the metadata of their values: sizes, timestamps and expiry.
     Keys,
-    /// Each partition key once, with its first sort key.
+    /// Each distinct partition key, with only its first sort key.
     PartitionKeys,
     /// Only the number of keys.
     Count,
@@ -151,7 +152,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// An upper bound of the encoded size in an answer, in bytes.
+    /// An upper bound on the bytes that this key and its versions take in a message.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let versions: usize = self.versions.iter().map(|version| 32 + version.value_bytes()).sum();
@@ -191,12 +192,13 @@ pub struct Row {
 /// An owner's answer to a [`PageAsk`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// The records that the coordinator does not have, in reading order.
+    /// The owner's records that are missing or different on the coordinator, in the order in which the page was read.
     pub rows: Vec<Row>,
     /// The coordinator's records that the owner could not confirm, as indices into [`PageAsk::known`]. The owner's
     /// record differs, is absent, or comes after the last key that the owner read.
     pub missing: Vec<u32>,
-    /// The key bound at which the owner stopped reading. `None`: the owner read the requested range to its end.
+    /// The position in the key range at which the owner stopped reading this page. `None`: the owner reached the end of
+    /// the range.
     pub stop: Option<Bytes>,
 }
 
@@ -249,8 +251,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // The range must exclude the next possible partition key. That key is usually in another bucket. Otherwise
-            // it must sort at or after the range's end.
+            // `next` has the partition key `p` plus a zero byte, and must be outside the key range of `p`. So `next`
+            // must be in another hash bucket, or sort at or after `end`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

@@ -76,7 +76,8 @@ impl Request {
         let Self {
             operation,
             session,
-            // Every release supports these options, so they need no feature level.
+            // Every software release supports the following options, so they don't raise the feature level that the
+            // request needs.
             quorum: _,
             durability: _,
             deadline_ms: _,
@@ -85,7 +86,8 @@ impl Request {
             context: _,
             sloppy: _,
             node_confirms: _,
-            // A node that ignores `expires_ms` gets the same lifetime from `ttl_ms`.
+            // An older release may safely ignore `expires_ms`, because the request also carries the same expiry as
+            // `ttl_ms`.
             expires_ms: _,
             // An older release may safely ignore the flag `retried`. A retry always reaches the same owner, which
             // recognizes the request id.

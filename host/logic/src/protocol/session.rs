@@ -17,11 +17,11 @@ const ENTRY_BYTES: usize = 12;
 /// The width of a key's hash in a session token. Hashes collide for one read in 4 billion. Such a read uses another
 /// key's timestamp and may time out, but never returns stale data.
 const HASH_BITS: u32 = 36;
-/// The bits of a timestamp in a session token. They suffice until the year 2248.
+/// The number of bits that a timestamp takes in a session token. This width suffices until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// The number of low bits that are dropped from the timestamp [`Session::evicted`], so that it fits into 32 bits. The
-/// shortened timestamp has a resolution of two seconds.
+/// A session token stores the timestamp [`Session::evicted`] in 32 bits, by dropping this many low bits. The stored
+/// timestamp has a resolution of two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.

@@ -25,7 +25,7 @@ pub struct Poll {
 /// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The changes that the watcher needs again if it has to switch to another owner.
+    /// If the watcher switches to another owner, that owner must send all changes since this point.
     pub since: Since,
     /// The change log that the watcher follows. `None`: the watcher has not polled yet.
     pub source: Option<Source>,
@@ -50,12 +50,12 @@ impl Cursor {
 /// The point in history from which a watcher may have missed changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
-    /// The watcher needs only the changes after its first poll.
+    /// The watcher needs no history, only the changes that happen after its first poll.
     Now,
-    /// All changes: the watcher needs every existing key.
+    /// The watcher needs the whole history, so the owner must send every existing key.
     Ever,
-    /// The watcher may have missed changes that are newer than this epoch, which is a GC watermark. Every owner already
-    /// has all writes up to this epoch, and rejects further writes that old.
+    /// The watcher may have missed changes that are newer than this epoch. The epoch is a watermark of tombstone GC:
+    /// every owner has all writes up to that epoch, and accepts no more of them.
     Watermark(Epoch),
 }
 
@@ -70,7 +70,8 @@ pub struct Source {
     pub position: u64,
 }
 
-/// A read of changed keys in the order of their engine keys, page by page.
+/// The progress of sending changed keys to a watcher over several pages. The keys are sent in the order of their engine
+/// keys.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pass {
     /// The engine key at which the next page starts.
@@ -78,7 +79,7 @@ pub struct Pass {
     /// The position in the owner's change log at which this read stops (exclusive). If `None`, the owner finds the
     /// changes by scanning its store instead.
     pub upto: Option<u64>,
-    /// The value of [`Cursor::since`] after the last page.
+    /// The value that [`Cursor::since`] takes once the watcher has received the last page of changes.
     pub then: Since,
 }
 
@@ -87,10 +88,10 @@ pub struct Pass {
 pub struct Polled {
     /// The present state of keys that may have changed. A deleted key has one tombstone, or no version.
     pub changes: Vec<Listed>,
-    /// The cursor for the next poll.
+    /// The position that the watcher must send with its next poll.
     pub cursor: Cursor,
-    /// If set, the watcher must discard its copy of this partition. The owner then resends all keys, starting in this
-    /// answer.
+    /// If set, the watcher must discard all keys that it has received for this partition. The owner sends all keys
+    /// again, and this answer holds the first of them.
     pub reset: bool,
     /// There may be more changes, so the next poll should not wait.
     pub more: bool,
@@ -100,7 +101,7 @@ pub struct Polled {
 }
 
 impl Polled {
-    /// An answer without changes.
+    /// Creates an answer to a watcher's poll that reports no changed keys.
     #[must_use]
     pub const fn empty(cursor: Cursor, more: bool) -> Self {
         Self { changes: Vec::new(), cursor, reset: false, more, replayed_bytes: 0 }

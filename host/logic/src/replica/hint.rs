@@ -25,9 +25,9 @@ use bytes::{Buf, BufMut, Bytes};
 use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The first byte of a hint that did not count towards a quorum.
+/// The format byte that begins a stored hint if the hint did not count towards its write's quorum.
 pub const FORMAT: u8 = 1;
-/// The first byte of a hint that counted towards the quorum of a write.
+/// The format byte that begins a stored hint if the hint counted towards its write's sloppy quorum.
 pub const FORMAT_COUNTED: u8 = 2;
 
 /// The size of a hint's engine key.
@@ -130,7 +130,8 @@ impl HintId {
     }
 }
 
-/// Runs the jobs in order, and commits consecutive stores and deletes as one batch. Returns one outcome per job.
+/// Runs the hint jobs in order, and returns one outcome per job. Consecutive jobs that store or delete hints share one
+/// commit.
 pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut waiting = Waiting::default();

@@ -48,8 +48,8 @@ pub const SIBLINGS_MAX: usize = 64;
 /// enough for one message between nodes, even after diverged replicas merge.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// A version that may survive the merge of a record. Its field `fresh` is `None` if the version's value is not in
-/// memory, but only in the store.
+/// One of a record's versions during a merge: either a stored version or an incoming one. The field `fresh` is `None`
+/// if the version's value has not been read from the store.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
@@ -187,7 +187,8 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
         stats.written = 0;
     }
     for (key, meta) in metas {
-        // After a failed commit the stored record is uncertain, so the next job must read it from the store.
+        // A failed commit may or may not have changed the record. So evict the record's cached metadata, which forces
+        // the next job to read the store.
         if committed { ports.meta_cache.put(key, meta) } else { ports.meta_cache.forget(key) }
     }
     let trials = if committed { collector.trials() } else { Vec::new() };
@@ -226,7 +227,8 @@ impl Slot {
                     ports.meta_cache.put(key, meta.clone());
                     (meta, None)
                 }
-                // With a single replica, the damaged record can't be restored. So the client's write replaces it.
+                // With N = 1, no other owner can restore a damaged record. So a client's write overwrites the damaged
+                // record.
                 Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
                 Err(refused) => (RecordMeta::default(), Some(refused)),
             },
@@ -256,7 +258,7 @@ impl Slot {
         }
     }
 
-    /// The latest timestamp among all versions except `dot`.
+    /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
     fn latest_except(&self, dot: Dot) -> Option<Hlc> {
         self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
@@ -285,8 +287,9 @@ impl Slot {
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
-        // Check for a stale timestamp even if the record already has this version. A hint or a late copy may have
-        // stored the version without this check. CRDTs skip the check, because timestamps don't order their states.
+        // Reject a client's write if another version of the record has an equal or later timestamp. Check this even if
+        // the written version is already stored: a hint or a late copy may have stored it unchecked. CRDTs skip the
+        // check, because timestamps don't order their states.
         let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
@@ -330,8 +333,9 @@ impl Slot {
         }
     }
 
-    /// Inserts a version into the record, which is sorted by dot. The record may already have a different version with
-    /// that dot. If `replaces` is set, the old version is assumed to be corrupt, and is overwritten.
+    /// Inserts a version into the record, keeping the versions sorted by dot. A version with the same dot is
+    /// overwritten if its timestamp is earlier. With `replaces`, any differing version with the same dot counts as
+    /// corrupt, and is overwritten too.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -350,8 +354,8 @@ impl Slot {
     fn keep(&mut self, row: usize) {
         let only = self.candidates.swap_remove(row);
         if self.policy.causal {
-            // Mark the losing versions as superseded, so that an owner that lacks the winning version can't restore
-            // them.
+            // Mark the losing versions as superseded. Otherwise an owner that lacks the winning version could replicate
+            // the losing versions back to this node.
             self.candidates.drain(..).for_each(|c| self.superseded.add(c.row.dot));
             self.superseded_grew = true;
         }

@@ -32,22 +32,22 @@ pub struct Moving {
     pub phase: Phase,
     /// The number of owners with which this node has completed anti-entropy for the moving partition.
     pub compared: u8,
-    /// The number of owners with which the partition must be compared.
+    /// The number of owners with which this node must complete anti-entropy to finish the partition move.
     pub needed: u8,
     /// The number of records that the move has sent or received.
     pub records: u64,
     /// The approximate number of bytes sent and received.
     pub bytes: u64,
-    /// The reason why the move last stalled.
+    /// The latest error that stalled this partition move.
     pub error: Option<MoveError>,
 }
 
-/// The direction of a move, relative to this node.
+/// Whether a partition moves to this node or away from it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Way {
-    /// This node gains the partition.
+    /// This node becomes an owner of the partition, and fetches the partition's records.
     In,
-    /// This node owned the partition, and hands it over.
+    /// This node stops being an owner of the partition, and hands the partition's records over.
     Out,
 }
 
@@ -72,7 +72,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// The name of the phase in status output and metrics.
+    /// The name under which this phase of a partition move appears in status output and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -94,7 +94,7 @@ pub enum MoveError {
     /// declares a node down.
     #[error("this node has no connection to {0}; it tries again")]
     Unreachable(NodeId),
-    /// The comparison with an owner was refused, or its connection broke.
+    /// The given owner refused anti-entropy for the moving partition, or the connection to that owner broke.
     #[error("the comparison with {0} was refused or interrupted; this node tries again")]
     Failed(NodeId),
     /// The receiver of the moving partition did not store some records.
@@ -221,7 +221,8 @@ fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, 
         if batch.len() == DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     let more = batch.len() == DROP_RECORDS_MAX;
-    // No fsync is needed: a stale entry is harmless, because a purge checks the record.
+    // No fsync is needed. If a power cut brings a tombstone index entry back, the purge checks the record and finds the
+    // entry obsolete.
     ports.store.apply(batch, Durability::Os)?;
     Ok(more)
 }
@@ -237,8 +238,8 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // Warn the dot allocator that records are being deleted. Another owner may later send such a record back without
-    // this node's latest dots.
+    // Tell the dot allocator not to trust the dot counters in stored records. Another owner may later send back an old
+    // copy of a deleted record, which lacks this node's latest dots.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);

@@ -67,8 +67,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// Lets a scan skip other keyspaces: returns the next engine key at which the requested keyspace may have records. The
-/// scan has stopped at the key `met`, which belongs to another keyspace.
+/// Returns the next engine key at which the requested keyspace may have records, so that a scan can seek there. `met`
+/// is the key of another keyspace that the scan has just reached.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -85,7 +85,7 @@ struct Reading<'a> {
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,
-    /// The size of the page so far, in bytes.
+    /// The size of the records collected for this page of results so far, in bytes.
     bytes: usize,
     /// The bytes read from the store, including records that the page omits.
     read: usize,

@@ -131,7 +131,8 @@ impl Part<'_> {
             let value = self.ports.store.get(Table::Records, engine_key)?.unwrap_or_default();
             bytes += value.len();
             let engine_key = key.slice_ref(engine_key);
-            // A tombstone that can't be purged yet keeps only the index entry for its own epoch.
+            // Delete the tombstone index entry unless it is still needed. A tombstone that is too new to purge needs
+            // only the entry that is filed under the tombstone's epoch.
             let done = match self.visit(&engine_key, &value) {
                 Verdict::Purged(_) | Verdict::Kept => true,
                 Verdict::Deferred(its_epoch) => its_epoch != epoch,

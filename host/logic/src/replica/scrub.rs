@@ -43,8 +43,8 @@ pub const DAMAGED_MAX: usize = 64;
 /// After this many bytes of records, a scrub job stops scanning at the end of the current bucket.
 pub const SCAN_BYTES_MAX: u64 = 256 << 10;
 
-/// The maximum number of buckets with wrong digests that one scrub job reports. On a wiped disk, this limit splits the
-/// check into steps.
+/// The maximum number of buckets with wrong digests that one scrub job reports. If most buckets are wrong, as on a
+/// wiped disk, further jobs report the rest.
 pub const SUSPECTS_MAX: usize = 64;
 
 /// Runs one disk job of a scrub.
@@ -158,7 +158,7 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         ControlFlow::Continue(())
     });
     if let Err(error) = done {
-        // Discard this job's results. The next scrub scans its buckets again.
+        // After a read error, discard what this job has found. The next scrub scans the same hash buckets again.
         return unreadable(&error, bucket);
     }
     let last = scanned.next.map_or(BUCKETS as u16 - 1, |next| next - 1);
@@ -173,7 +173,7 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     ScrubOutcome::Scanned(scanned)
 }
 
-/// Compares the records of one bucket with its digests, and corrects the digests.
+/// Recomputes the digests of one hash bucket from its records, and corrects the stored digests if they differ.
 ///
 /// # Errors
 /// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
@@ -216,8 +216,11 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
     Ok(checked)
 }
 
-/// Replaces a damaged record with `record`, merged from the other owners, and keeps the damaged bytes for analysis. A
-/// record that is readable again stays unchanged. For a dropped keyspace, nothing is stored or kept.
+/// Replaces a damaged record with `record`, the merge of the other owners' copies. The damaged bytes are saved for
+/// analysis.
+///
+/// Does nothing if the stored record is no longer damaged. If the keyspace was dropped, saves neither `record` nor the
+/// damaged bytes.
 ///
 /// # Errors
 /// When the store can't read or write. Nothing has changed then, except possibly after [`StoreError::Fatal`].
@@ -242,7 +245,8 @@ fn restore(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreErro
     } else {
         Change::Put { table: Table::Records, key: engine_key.clone(), value: record.encode() }
     });
-    // Index the tombstone whatever the keyspace's resolver is: a needless index entry is harmless.
+    // Add a restored tombstone to the tombstone index, even if the keyspace never purges tombstones. A needless index
+    // entry is harmless.
     let indexed = tombstones::tombstone(&meta.rows).zip(Place::of_engine_key(&engine_key));
     batch.extend(indexed.map(|(row, place)| tombstones::index_entry(place.partition, row.epoch, &engine_key)));
     batch.extend(ports.digests.stage(deltas));

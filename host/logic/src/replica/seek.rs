@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The first 8 bytes of an engine key as a number: partition, bucket and keyspace.
+/// Reads the first 8 bytes of an engine key as one number. These bytes hold the partition, the hash bucket and the
+/// keyspace id.
 pub(crate) fn prefix_of(engine_key: &[u8]) -> Option<u64> {
     engine_key.first_chunk().map(|prefix| u64::from_be_bytes(*prefix))
 }
@@ -19,8 +20,10 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Returns the engine key to which a skip scan seeks next. The seek skips all keys that begin with `prefix`, and lands
-/// on the next wanted keyspace. The callback `first(id)` returns the lowest wanted keyspace id that is at least `id`.
+/// Returns the engine key at which the next wanted keyspace may have records, so that a scan can seek there.
+///
+/// `prefix` holds the partition, bucket and keyspace at which the scan stands. The callback `first(id)` returns the
+/// lowest wanted keyspace id that is at least `id`.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));
@@ -29,8 +32,8 @@ pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Opt
     here.or_else(next).map(|place| Bytes::copy_from_slice(&place.to_be_bytes()))
 }
 
-/// Returns up to `count_max` encoded records of a keyspace, starting at partition `from`. Makes at most `seeks_max`
-/// seeks.
+/// Samples up to `count_max` encoded records of a keyspace, starting at partition `from`. Stops early after `seeks_max`
+/// seeks in the store.
 ///
 /// # Errors
 /// When the store can't read.
@@ -51,7 +54,8 @@ pub fn sample(
             if keyspace_of(prefix) == keyspace {
                 found.extend(Key::from_engine_key(key).map(|key| (key, Bytes::copy_from_slice(value))));
             }
-            // Take one record from each bucket, so that the sample is spread over many buckets.
+            // Stop this scan after one record and seek onwards, so that the sampled records come from many hash
+            // buckets.
             ControlFlow::Break(())
         })?;
     }

@@ -49,7 +49,7 @@ enum Resolved {
     DataType { key: Key, called: Called },
 }
 
-/// The result of a [`Trial`].
+/// How a shadow plugin's results compared with those of the active plugin, for the conflicts of one [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
     /// The number of conflicts that the shadow plugin received.
@@ -69,7 +69,7 @@ pub struct Sample {
     /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. Versions on which the plugins disagree have
     /// priority.
     pub versions: Vec<SampleVersion>,
-    /// The total number of conflicting versions.
+    /// The number of versions in the conflict, including those that this example omits.
     pub versions_all: usize,
     /// The merged value, if the active resolver produced one.
     pub active: Option<SampleValue>,
@@ -99,14 +99,14 @@ pub struct SampleVersion {
 /// An excerpt of a merged value.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SampleValue {
-    /// The size of the whole value.
+    /// The size of the merged value before truncation, in bytes.
     pub bytes: usize,
     /// The first bytes of the value, at most [`SAMPLE_BYTES_MAX`].
     pub head: Bytes,
 }
 
-/// Returns the keyspace's shadow plugin (a plugin on trial). Returns `None` unless the trial is running and uses the
-/// plugin `active` as its baseline.
+/// Returns the keyspace's shadow plugin, which is on trial against the plugin `active`. Returns `None` if there is no
+/// trial, the trial is paused, or the trial is against another plugin.
 fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
@@ -126,8 +126,8 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Records a conflict for the keyspace's plugin on trial to repeat, if there is such a plugin. The active resolver
-    /// decided this conflict from metadata alone.
+    /// Collects a conflict that the active resolver decided from metadata alone, so that the keyspace's shadow plugin
+    /// can resolve it too. Does nothing without a shadow plugin.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -146,13 +146,14 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Records a conflict for the keyspace's plugin on trial to repeat, if there is such a plugin. The active resolver
-    /// decided this conflict from the siblings' values.
+    /// Collects a conflict that the active resolver decided from the siblings' values, so that the keyspace's shadow
+    /// plugin can resolve it too. Does nothing without a shadow plugin.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Adds an operation that the data type `active` applied, if the keyspace has a plugin on trial.
+    /// Collects an operation that the data type plugin `active` applied, so that the keyspace's shadow plugin can apply
+    /// it too. Does nothing without a shadow plugin.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -163,7 +164,8 @@ impl<'a> TrialCollector<'a> {
 }
 
 impl Trial {
-    /// Captures a merge by a value resolver, for the plugin on trial to repeat. `None` if no trial is running.
+    /// Captures the siblings and the result of a value resolver's merge, so that a shadow plugin can repeat the merge.
+    /// Returns `None` if the keyspace has no running shadow plugin.
     #[must_use]
     pub fn by_value(
         shadows: &Shadows,
@@ -187,7 +189,7 @@ impl Trial {
         }
     }
 
-    /// The approximate memory, in bytes, that the trial holds while it is queued.
+    /// The approximate memory, in bytes, that these conflicts take while they wait for the shadow plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
@@ -364,8 +366,8 @@ pub struct TrialStats {
     pub differs: u64,
     /// The number of conflicts on which the shadow plugin failed.
     pub failures: u64,
-    /// The number of conflicts that were skipped because the queue was full, or because the shadow plugin had just
-    /// failed or is missing on this node.
+    /// The number of conflicts that were not passed to the shadow plugin. Either the queue of conflicts was full, the
+    /// plugin had just failed, or this node lacks the plugin.
     pub dropped: u64,
 }
 

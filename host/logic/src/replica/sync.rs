@@ -59,8 +59,8 @@ pub enum End {
     Clean,
     /// The session repaired every difference that it found.
     Repaired,
-    /// The session ended with some records not stored. Either the new owner of a moving partition refused records, or
-    /// the local disk repeatedly refused every record.
+    /// The anti-entropy session ended, but some transferred records were not stored. Either the new owner of a moving
+    /// partition refused some records, or the local disk repeatedly refused all records.
     Partial,
     /// The session reached its limit on requests. The next session repairs the rest.
     StepLimit,
@@ -68,15 +68,15 @@ pub enum End {
     PluginDrift,
     /// The peer refused a request.
     Refused(SyncRefused),
-    /// This node can't compute its digests for the comparison. Either a read of the local store failed, or the store
-    /// has records that are newer than the compared epochs.
+    /// This node can't compute its anti-entropy digests. Either a read of the local store failed, or the store has
+    /// records that are newer than the epochs that the session compares.
     Unready,
     /// An answer did not match its request.
     InvalidAnswer,
 }
 
 impl End {
-    /// Whether a retry of the comparison may succeed soon.
+    /// Whether the anti-entropy session ended for a temporary reason, so that a new session may soon succeed.
     #[must_use]
     pub const fn is_transient(self) -> bool {
         let refused =
@@ -113,23 +113,23 @@ pub struct Session {
     plan: VecDeque<u16>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
-    /// The buckets, taken from `plan`, that the current round trip compares.
+    /// The hash buckets that the two owners are comparing in the current round trip.
     page: Vec<u16>,
-    /// The fingerprints of the peer's records, one list per bucket. Only buckets that may still have records to send
-    /// are listed.
+    /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
+    /// sent all records that the peer lacks in that bucket.
     lists: Vec<List>,
-    /// The progress of sending: this node has sent the peer's missing records up to this engine key. `None` until this
-    /// node has compared the peer's fingerprints with the local records.
+    /// The engine key up to which this node has sent the records that the peer lacks. `None` until this node has
+    /// compared the peer's fingerprints with the local records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
     /// The progress of fetching: the peer has delivered the requested records up to this engine key.
     received_upto: Bytes,
-    /// Whether the peer has truncated an answer to fit the size limit. The peer returns the records that changed when
-    /// it merged this node's versions. A truncated answer omits some of those records.
+    /// Whether the peer has omitted merged records from an answer because of the message size limit. A merged record is
+    /// the peer's result of merging a record from this node with its own copy.
     truncated: bool,
-    /// For each bucket, the number of times that its comparison was repeated. A comparison is repeated if a requested
-    /// record changes during the session.
+    /// How many times each hash bucket was queued for another comparison. That happens when a record changes on the
+    /// peer before this node has fetched the record.
     replaced: BTreeMap<u16, u8>,
     /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
     partition_bits: u8,
@@ -152,20 +152,20 @@ enum Way {
     Pull,
 }
 
-/// The queues of buckets to send and to fetch in full, without a comparison. This node finishes sending before it
-/// starts fetching.
+/// The hash buckets whose records are all transferred, without comparing single records. This node first sends the
+/// buckets in `push`, and then fetches the buckets in `pull`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
     /// Buckets to send, in ascending order.
     push: VecDeque<u16>,
     /// Buckets to fetch, in ascending order.
     pull: VecDeque<u16>,
-    /// The engine key after which the transfer of the first bucket resumes.
+    /// If a bucket is partly transferred: the engine key after which the transfer resumes.
     after: Bytes,
 }
 
 impl Bulk {
-    /// The direction and the buckets of the next bulk transfer request.
+    /// Returns the hash buckets that the next request transfers whole, and whether this node sends or fetches them.
     fn page(&self) -> Option<(Way, Vec<u16>)> {
         let (way, queue) = if self.push.is_empty() { (Way::Pull, &self.pull) } else { (Way::Push, &self.push) };
         let buckets: Vec<u16> = queue.iter().take(PAGE_BUCKETS).copied().collect();
@@ -189,7 +189,8 @@ const PAGE_BUCKETS: usize = 64;
 /// The approximate maximum number of records that one anti-entropy request asks for. More records would not fit into
 /// the peer's answer.
 const WANTS_MAX: usize = 4_096;
-/// A bucket that keeps changing is compared this many times, and then fetched whole.
+/// The maximum number of comparisons of a hash bucket whose records keep changing. After that, this node fetches all
+/// records of the bucket.
 const ATTEMPTS_MAX: u8 = 4;
 /// The maximum number of failed merges in a row before an anti-entropy session gives up. A merge fails if the local
 /// disk refuses every record in the peer's answer.
@@ -265,7 +266,8 @@ impl Session {
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
-        // Stop unless the step limit allows two more requests: one to find differences, and one to repair them.
+        // End the session if fewer than two of its allowed requests remain. Finding differences takes one request, and
+        // repairing them takes another.
         if !self.push_only && self.stats.steps + 2 > self.steps_max {
             return SyncAction::Done(End::StepLimit);
         }
@@ -303,7 +305,8 @@ impl Session {
                 self.ask(SyncAsk::Root { range, plugin: plugin_hash, root })
             }
             Found::Sketches(sketches) => {
-                // Buckets whose digests did not fit into this request go first in the next request.
+                // The size limit may have left some hash buckets out of this request. Put those buckets at the front of
+                // the queue.
                 for bucket in self.page.iter().skip(sketches.len().max(1)).rev() {
                     self.plan.push_front(*bucket);
                 }
@@ -385,11 +388,12 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
-    /// Plans which records to hand over to the peer. The input is the peer's record fingerprints, one list per bucket.
+    /// Plans which records to hand over to the peer. `lists` holds the fingerprints of the peer's records, one list per
+    /// hash bucket.
     ///
-    /// The peer truncates lists that don't fit into its answer. If the first list is truncated, a retry can't help, so
-    /// this node sends that whole bucket. This node requests any other truncated list again. The list then arrives
-    /// complete, or eventually comes first in an answer.
+    /// The peer truncates a list that does not fit into its answer. A truncated first list can never fit, so this node
+    /// sends all records of that bucket. This node requests any other truncated list again, until the list arrives
+    /// complete or comes first in an answer.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -400,8 +404,8 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Records that this node has read its records up to the key `next`. Discards the peer's fingerprints for the
-    /// finished buckets.
+    /// Advances the sending of local records to the engine key `next`. Discards the peer's fingerprints for the hash
+    /// buckets that are completely sent.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -409,8 +413,8 @@ impl Session {
         self.sent_upto = Some(next);
     }
 
-    /// Sends `records` to the peer, and requests this node's missing records in the same message. The request is
-    /// capped, so that the peer's answer is likely to fit the size limit.
+    /// Builds one message that sends `records` to the peer and requests the records that this node lacks. The number of
+    /// requested records is capped, so that the peer's answer is likely to fit the size limit.
     fn repair(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
         let Self { range, nonce, .. } = *self;
         self.stats.sent += records.len() as u64;
@@ -425,8 +429,8 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the records that have just arrived from the fetch list. The last request covered the first `asked`
-    /// buckets of the fetch list. The peer's answer ends at the engine key `next`.
+    /// Removes the received `records` from `wants`, the per-bucket lists of records that this node lacks. The last
+    /// request covered the first `asked` lists. The peer's answer ends at the engine key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -440,9 +444,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // A requested record fails to arrive if a write or a repair changed it after the peer listed it. Compare its
-        // bucket again during a partition move, which needs every record. Also compare again if the peer has truncated
-        // an answer.
+        // The peer does not send a requested record that has changed since the peer listed its fingerprint. Compare
+        // that record's bucket again in two cases: a partition move needs every record, or the peer has truncated an
+        // answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -487,7 +491,7 @@ impl Session {
     }
 }
 
-/// Appends the buckets to `plan`, unless they are already queued.
+/// Appends to the queue `plan` each of the hash buckets that is not in the queue yet.
 fn requeue(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
     for bucket in buckets {
         if !plan.contains(&bucket) {

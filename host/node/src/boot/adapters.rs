@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The engine options and adapters that a store is opened with.
 #[derive(Debug)]
 pub struct Chosen {
-    /// The engine, its directory and its settings.
+    /// The storage engine to open, with its directory and its settings.
     pub options: Options,
     /// The adapters in front of the engine.
     pub adapters: Adapters,
@@ -71,7 +71,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
         let shadow = storage.shadow.as_ref().map(|link| shadow(sandbox, link, storage)).transpose()?;
         Options { shadow, ..options }
     };
-    // An unreadable directory is reported later, when the store is opened.
+    // Ignore an error in reading the store's directory here. Opening the store reports the error later.
     let found = stack_of(&directory).ok().flatten();
     let options = match &found {
         Some(Stack { engine: engine @ Engine::Component(_), .. }) if *engine != options.engine => {
@@ -162,7 +162,8 @@ fn earlier(
     }
     for form in forms {
         let is_known = chain.iter().any(|a| a.form() == *form) || earlier.iter().any(|a| a.form() == *form);
-        // The compression adapter needs no secrets, so it is loaded even if `storage.previous_adapters` omits it.
+        // If stored values are compressed, load the compression adapter even if `storage.previous_adapters` omits it.
+        // Unlike encryption, compression needs no secret from the configuration.
         if !is_known && form.starts_with("compress ") {
             let opened = load(sandbox, &Adapter::Compress.into(), storage)?;
             earlier.extend(opened.values.map(|values| values as Arc<dyn Adapt>));

@@ -30,7 +30,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// A proxy of the epoch log for the API servers. Until the log has started, it reports no cluster, leader or voters.
+/// Forwards the API servers' calls to the epoch log, which starts after the servers. Until the log has started, this
+/// proxy reports that there is no cluster, no leader and no voters.
 #[derive(Default)]
 struct LateLog(OnceLock<Arc<dyn EpochLog>>);
 
@@ -57,7 +58,7 @@ pub(super) struct CallQueues {
     pub(super) operators: mpsc::Receiver<OperatorCall>,
 }
 
-/// The components that are created before the store is opened.
+/// The parts of a node that startup creates before it opens the store, such as the cluster keys and the metrics.
 pub(super) struct Basics {
     pub(super) key: ClusterKeys,
     pub(super) security: Arc<Security>,

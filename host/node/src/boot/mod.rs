@@ -60,11 +60,11 @@ use tokio::task::JoinSet;
 const DEFAULT_RESOLVER: &str = "lww";
 /// The capacity of the event loop's queue of client requests. It is enough for a few iterations of the loop.
 const CALLS_MAX: usize = 4_096;
-/// The capacity of the event loop's queue of operator calls.
+/// The capacity of the event loop's queue of operators' requests for a repair or a scrub.
 const OPERATORS_MAX: usize = 16;
 /// The capacity of the event loop's queue of events. One event can carry many messages or disk results.
 const EVENTS_MAX: usize = 4_096;
-/// How often a start that reads or copies every record logs its progress.
+/// The interval between progress messages in the log while startup reads or copies every record of the store.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of threads that read the disk.
 const READERS: usize = 1;
@@ -127,7 +127,7 @@ fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
     })
 }
 
-/// Opens the ports, the store and the epoch log, and serves.
+/// Binds the node's network ports, opens the store, starts the epoch log, and then serves requests.
 async fn start(
     config: Config,
     basics: Basics,
@@ -421,7 +421,8 @@ fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<a
     }
 }
 
-/// Derives the seed of the logic's random numbers from the boot id. Gossip needs randomness, but no secrecy.
+/// Derives the seed of the node's random number generator from the random boot id. Gossip uses the generator, and does
+/// not need a secret seed.
 fn seed(boot_id: u128) -> u64 {
     (boot_id >> 64) as u64 ^ boot_id as u64
 }

@@ -1,4 +1,5 @@
-//! Passes the entries that the logic proposes to the epoch log, one at a time. The logic retries failed proposals.
+//! Submits the node's proposed entries to the epoch log, one at a time. This module does not retry: `mks_logic`
+//! proposes a failed entry again.
 
 use crate::boot::config::Config;
 use crate::cluster::epoch_log::{EpochLog as _, RaftLog};
@@ -22,8 +23,8 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
             drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
-            // Delay the entry that completes this node's departure until the drain period ends. After that entry, the
-            // node can't serve requests.
+            // Once the entry `Left` is applied, this node can't serve requests. So delay that entry until the drain
+            // period ends, during which the node still serves but reports that it is not ready.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

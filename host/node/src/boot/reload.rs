@@ -3,11 +3,11 @@
 use crate::boot::config::{Config, Sources};
 use crate::boot::log::SetLevel;
 
-/// What a running node needs to reload its configuration.
+/// The configuration's sources and the callback for the log level, which a running node needs for a reload.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "it has a closure")]
 pub struct Reload {
-    /// Where the configuration came from.
+    /// The sources from which the node loaded its configuration. A reload reads these sources again.
     pub sources: Sources,
     /// Applies a new `log.level`.
     pub set_level: SetLevel,

@@ -17,7 +17,7 @@ pub(super) struct StopSignals {
 }
 
 impl StopSignals {
-    /// Installs the handlers, so that these signals no longer terminate the process immediately.
+    /// Installs handlers for SIGTERM and SIGINT, so that neither signal terminates the process immediately.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
@@ -58,7 +58,7 @@ pub(super) struct OtherSignals {
 }
 
 impl OtherSignals {
-    /// Installs the handlers, so that these signals no longer terminate the process.
+    /// Installs handlers for SIGHUP, SIGUSR1 and SIGUSR2, so that these signals don't terminate the process.
     pub(super) fn listen() -> std::io::Result<Self> {
         Ok(Self {
             hangup: signal(SignalKind::hangup())?,

@@ -11,7 +11,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WAITING_MAX: usize = 16;
 
-/// A change of the node's state.
+/// A change of the node's state that is reported to systemd.
 #[derive(Debug)]
 pub(super) enum Notification {
     /// Sent to systemd as soon as the store is open. Waiting for other nodes first could deadlock, because systemd may
@@ -40,7 +40,7 @@ impl Supervisor {
         drop(self.0.as_ref().map(|queue| queue.try_send(notification)));
     }
 
-    /// Keeps the line that `systemctl status` shows up to date.
+    /// Sends the node's status text to systemd whenever the text changes. `systemctl status` shows that text.
     pub(super) async fn follow(self, handle: Handle) {
         let mut shown = String::new();
         while self.0.is_some() {

@@ -81,7 +81,7 @@ fn one_wrong_clock_does_not_move_other_nodes_into_the_future() {
     let clock = timestamp(2 * HOUR_MS).into();
     assert_eq!(refusal(&mut solo, 2 * HOUR_MS, clock), Some(WriteOutcome::Refused(Refused::TimestampFromFuture)));
     assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
-    // The peer's clock is correct again, and this node's hybrid clock has not adopted the wrong time.
+    // Node 2's clock is correct again. This node's timestamps must not reflect the two hours by which node 2 was ahead.
     ahead(&mut solo, N2, 0);
     assert!(own_write(&solo.submit(put("k"))).1.written < timestamp(1_000));
 }

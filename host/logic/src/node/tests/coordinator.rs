@@ -104,7 +104,8 @@ fn a_request_is_forwarded_at_most_once() {
     let out = solo.receive(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
     assert_eq!(reply(&out), Some(answer.clone()));
 
-    // A request is forwarded at most once, because rings may differ. So even a non-owner coordinates it on arrival.
+    // A non-owner that receives a forwarded request coordinates the request itself. Forwarding again could cause a loop
+    // if the nodes' rings differ.
     let mut lost = Solo::member(sender.0, &state);
     let out = lost.receive(owner.node.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
@@ -146,7 +147,7 @@ fn a_write_is_retimestamped_above_an_owners_later_timestamp() {
     let (_, after) = own_write(&again);
     assert!(after.written > latest && after.dot != before.dot && after.value == before.value);
     assert_eq!(sends(&again).len(), 2, "every owner gets the new version");
-    // The coordinator ignores answers to the write's first attempt.
+    // The coordinator has resent the write with a new timestamp, and ignores acknowledgements of the first attempt.
     assert_eq!(solo.store_local(&out), []);
     assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Stored), []);
     solo.store_local(&again);

@@ -36,7 +36,8 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// Extracts the deduplication requests that the node sent: their receivers, their tag and their fencing timestamp.
+/// Extracts the queries by which the node asks owners whether they have applied a retried operation. Returns the
+/// receivers, the request tag, and the retry's timestamp.
 fn asked(effects: &[Effect]) -> (Vec<NodeId>, Tag, Hlc) {
     let dedup = |(to, message)| match message {
         Message::Dedup { tag, id: asked, claim, .. } if asked == id() => Some((to, tag, claim)),
@@ -77,7 +78,7 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     assert_eq!(to, [N2, N3]);
     assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
     assert_eq!(solo.written(N2, tag, none()), []);
-    // Node 3 was busy, or its answer was lost.
+    // Node 3 has not answered the deduplication query, so the coordinator resends the query to node 3 only.
     let again = solo.after(150);
     assert_eq!(asked(&again).0, [N3]);
     let out = solo.written(N3, tag, none());
@@ -91,7 +92,8 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
-    // Node 3 has applied the operation. Let the following quorum read miss node 3 and return only empty records.
+    // Node 3 has reported that it applied the operation. The quorum read that follows reaches only the two other
+    // owners, which have no record.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -153,7 +155,8 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
-    // Node 2 has also seen a later retry, so this node asks again with a higher fencing timestamp.
+    // Node 2 rejects the deduplication query, because node 2 has seen a retry with a later timestamp. This node then
+    // repeats the query with an even later timestamp.
     let out = solo.written(N2, tag, refusal);
     assert!(asked(&out).2 > later);
 }
@@ -181,8 +184,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Retries an operation that no member has applied, with a request id created `made_ms` after the start of the test.
-/// Returns the error, or `None` if the retry proceeds.
+/// Submits a retry of a data type operation that no member has applied. The time in the request id is `made_ms` after
+/// the start of the test. Returns the error, or `None` if the retry proceeds.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });

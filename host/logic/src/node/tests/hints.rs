@@ -261,7 +261,8 @@ fn a_refused_hint_does_not_block_the_others() {
 fn an_unanswered_window_is_sent_again() {
     let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
     let lost = fixture.link(true);
-    // After one retry interval the node still waits for the answer. The timeout is longer, to allow for large values.
+    // The node does not resend an unacknowledged hint after `hint_retry_ms`. The timeout for the acknowledgement is
+    // longer, to allow for large values.
     assert_eq!(fixture.after(Limits::default().hint_retry_ms), []);
     assert_eq!(fixture.after(Limits::default().sync_answer_ms), [], "a pause follows");
     assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"1"]);

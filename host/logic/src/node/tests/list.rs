@@ -122,7 +122,7 @@ fn reading_a_page_repairs_stale_owners() {
 fn an_owner_that_stops_early_shortens_the_page_and_nothing_is_lost() {
     let limits = Limits { page_records_max: 3, page_bytes_max: 400, ..Limits::default() };
     let mut cluster = TestCluster::new(&limits);
-    // Node 1 has only the last key. The other nodes have more keys before it than fit into one page.
+    // Node 1 has only the last of 20 keys. Nodes 2 and 3 also have the 19 earlier keys, which don't fit into one page.
     for i in 0..20u64 {
         let owners: &[u64] = if i == 19 { &[1, 2, 3] } else { &[2, 3] };
         write(&cluster, owners, &note(LWW, &format!("{i:02}")), (i + 1, Some("text")));
@@ -131,7 +131,8 @@ fn an_owner_that_stops_early_shortens_the_page_and_nothing_is_lost() {
     assert_eq!(names(&found), (0..20).map(|i| format!("{i:02}")).collect::<Vec<_>>());
 }
 
-/// The test disks read backwards in chunks, like engines that can only iterate forwards.
+/// The test store can only iterate forwards, like some storage engines. So a descending range is read in chunks,
+/// starting with the last chunk.
 #[test]
 fn a_reverse_range_is_in_order_across_chunks() {
     let mut cluster = TestCluster::new(&Limits::default());

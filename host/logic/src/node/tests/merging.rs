@@ -29,8 +29,7 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// A test version with the value "milk", written by node 1. It is a sibling of `eggs()` (node 2) and `deleted()` (node
-/// 3).
+/// A version with the value "milk", written by node 1.
 fn milk() -> Version {
     version(1, 3, Hlc(7), Some("milk"))
 }
@@ -49,7 +48,7 @@ fn record(versions: impl IntoIterator<Item = Version>) -> Record {
     record
 }
 
-/// Runs a read that finds `ours` in the local store and `theirs` on another owner.
+/// Submits a get. Answers the local read with the record `ours`, and another owner's read with the record `theirs`.
 fn read(solo: &mut Solo, request: Request, ours: &Record, theirs: &Record) -> Vec<Effect> {
     let out = solo.submit(request);
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(ours.clone()))));
@@ -167,8 +166,8 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("without a lifetime")), "{refused:?}");
 }
 
-/// The read must fail instead of returning the siblings. The client expects one merged value, and here one sibling is a
-/// deleted value.
+/// If the resolver times out, a get must fail instead of returning the unmerged siblings. Clients of this keyspace
+/// expect one merged value, and might otherwise see a value that was deleted.
 #[test]
 fn a_read_fails_if_a_write_time_resolver_times_out() {
     let mut solo = solo();
@@ -185,7 +184,7 @@ fn with_a_full_disk_queue_a_read_skips_the_resolver_and_returns_siblings() {
     let (ours, theirs) = (record([milk()]), record([eggs()]));
     let first = read(&mut solo, get(), &ours, &theirs);
     let job = plugin_job(&first);
-    // The local disk queue is full, so the second get is answered by the two other owners.
+    // The coordinator's disk queue is full, so the coordinator reads the second get's record from the two other owners.
     let out = solo.submit(get());
     let mut last = Vec::new();
     for (to, message) in sends(&out) {

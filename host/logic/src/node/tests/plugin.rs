@@ -120,7 +120,8 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
         };
         let Some(ApplyAction::Rewrite(dot)) = out.iter().find_map(action) else { panic!("{out:?}") };
         assert_eq!(dot.counter, 40);
-        // The error must not send the client to another node, because the operation was already applied.
+        // An earlier attempt has already applied the operation. So the error must not tell the client to retry on
+        // another node.
         let job = own_write(&out).0;
         let out = solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))));
         assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
@@ -130,7 +131,8 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     let outcome = WriteOutcome::NotApplied(TypeError::Failed("trap".into()));
     let out = solo.feed(done(own_write(&out).0, Outcome::Written(outcome)));
     assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");
-    // If this node cannot coordinate the retry, the error must still report an unknown outcome.
+    // The coordinator gives up on a retried operation. The error must report an unknown outcome, because an earlier
+    // attempt may have been applied.
     let out = solo.submit(apply("a"));
     solo.feed(done(own_read(&out), Outcome::Found(ReadOutcome::Record(Record::default()))));
     let clock = Hlc::from_ms(solo.now.wall_ms + 900).into();
@@ -215,14 +217,15 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let quarantined = Err(OpError::Type { error: TypeError::Quarantined("tally".into()) });
-    // The plugin is stopped for repeated failures (quarantined) during the quorum read.
+    // The data type plugin is quarantined (stopped after repeated failures) while two requests wait for their quorum
+    // reads.
     let in_flight = [solo.submit(apply("a")), solo.submit(view())];
     state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = true;
     solo.set_state(&state);
     for out in in_flight {
         let out = read(&mut solo, &out);
         assert_eq!(reply(&out), Some(quarantined.clone()));
-        // Read repair may still write to the local store.
+        // No job may call the plugin. A plain local write is allowed, because read repair may cause one.
         let asks = |effect: &Effect| {
             matches!(effect, Effect::Disk(Job::Plugin(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
         };

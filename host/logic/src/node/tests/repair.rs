@@ -50,7 +50,8 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     sends(effects).into_iter().filter_map(repair).collect()
 }
 
-/// Runs a read that finds `mine` on node 1 and `theirs` on a peer. Returns that peer, and node 1's final effects.
+/// Runs a get for which node 1's store returns `mine`, and another owner has the version `theirs`. Returns that owner's
+/// id, and the effects that node 1 emits last.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };

@@ -17,8 +17,8 @@ fn put(key: Key, value: &'static str) -> Request {
     Request { request_id: Some(5), deadline_ms: Some(100), ..request }
 }
 
-/// The retry's causal context includes the first attempt's dot. So the retry needs a new dot, or it would supersede
-/// itself.
+/// A client retries a put with a causal context that covers the dot of the first attempt. The retry needs a new dot:
+/// with the old dot, the put would supersede itself.
 #[test]
 fn a_retry_whose_context_covers_the_first_attempt_overwrites_it() {
     let mut solo = Solo::member(1, &formed(3, (3, 2, 2)));
@@ -46,7 +46,7 @@ fn a_write_is_forwarded_to_the_next_owner_if_the_first_cannot_coordinate() {
     }
 }
 
-/// The owner may have replied on a stream that broke without this node noticing.
+/// The forwarding node must resend the read, because the owner's reply may have been lost with the old connection.
 #[test]
 fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     let state = formed(5, (3, 2, 2));
@@ -66,7 +66,8 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     );
 }
 
-/// The read quorum R can grow while a read runs. So a read from two epochs ago must discard its answers and restart.
+/// The keyspace's R can grow when the epoch changes. If the epoch advances twice during a read, the coordinator must
+/// discard the answers and restart the read.
 #[test]
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));

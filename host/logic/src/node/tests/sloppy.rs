@@ -34,7 +34,8 @@ fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
     (state, owners.try_into().unwrap(), others.try_into().unwrap())
 }
 
-/// Extracts the requests to store a hint that the node sent: fallback node, owner and tag.
+/// Extracts the node's `StoreHint` messages. Returns each message's fallback node, the hint's owner, and the request
+/// tag.
 fn hint_requests(effects: &[Effect]) -> Vec<(NodeId, NodeId, Tag)> {
     let keep = |(to, message)| match message {
         Message::StoreHint { tag, owner, .. } => Some((to, owner, tag)),
@@ -55,7 +56,7 @@ fn hint_job(effects: &[Effect]) -> HintJob {
     effects.iter().find_map(job).expect("a hint job")
 }
 
-/// Submits a request to an owner in a cluster of five nodes, while the nodes in `away` are down.
+/// Submits `request` to the key's first owner in a cluster of five nodes. That owner can't reach the nodes in `away`.
 fn owner_without(away: &[NodeId], request: Request) -> (Solo, Vec<Effect>) {
     let (state, owners, _) = five();
     let mut solo = Solo::member(owners[0].0, &state);
@@ -75,8 +76,8 @@ fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     assert!([x, y].contains(&fallback) && [b, c].contains(&owner));
     assert_eq!(reply(&solo.store_local(&out)), None);
     assert_eq!(acks(&solo.written(fallback, tag, STORED)), (1, 1));
-    // One fallback node completes the quorum. The coordinator stores a hint for the second owner that is down, and that
-    // hint does not count towards W.
+    // Two owners are down. A fallback node's hint for one of these owners completes the quorum. The coordinator stores
+    // the hint for the other owner itself, and does not count that hint towards W.
     let pending: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
     assert_eq!(pending, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }

@@ -58,7 +58,8 @@ impl Solo {
     pub(super) fn feed(&mut self, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
-        // The node loads its tombstone GC watermarks with a disk job. Complete that job at once, with no watermarks.
+        // The node starts a disk job to load how far tombstones were purged. Answer that job at once: nothing was
+        // purged.
         let watermark_job = |effect: &Effect| match effect {
             Effect::Disk(Job::Gc(GcJob { job, work: GcWork::Watermarks })) => Some(*job),
             _ => None,
@@ -185,7 +186,7 @@ pub(super) fn tag(effects: &[Effect]) -> Tag {
     tag.expect("a request to a peer")
 }
 
-/// A write message from a peer, with tag 77.
+/// Builds the message in which a coordinator sends `version` to an owner. The request tag is always 77.
 pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
     let (superseded, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
     let (ordered, ring_digest) = (false, RingDigest::default());

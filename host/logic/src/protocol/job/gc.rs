@@ -33,13 +33,13 @@ pub enum GcWork {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
-    /// Tombstones are purged up to this epoch and timestamp (the GC watermark). All owners of the partition agree up to
-    /// this point.
+    /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
+    /// same writes up to the watermark.
     pub watermark: Watermark,
     /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
     pub keyspaces: Vec<KeyspaceId>,
-    /// Whether to scan all records instead of the tombstone index. Set for the first known purge of the partition on
-    /// this node.
+    /// Whether to find tombstones by scanning all records instead of the tombstone index. Set if this node has no
+    /// record of an earlier purge of the partition.
     pub whole: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,
@@ -53,10 +53,10 @@ pub enum GcOutcome {
     Watermarks(Vec<(PartitionId, Watermark)>),
     /// No hint of the requested epoch or earlier is stored.
     Drained {
-        /// The earliest timestamp among the hints of later epochs that are still stored.
+        /// The earliest timestamp of the remaining hints, which are all newer than the requested epoch.
         least: Option<Hlc>,
     },
-    /// This node still stores a hint for this owner from the checked epoch or an earlier one.
+    /// A hint from the requested epoch or earlier is still stored. The field is the owner that must receive the hint.
     HintPending(NodeId),
     Flushed,
     Purged {

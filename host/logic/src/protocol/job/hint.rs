@@ -81,7 +81,7 @@ pub enum HintOutcome {
         /// The hints in the scanned range that can't be decoded.
         damaged: Vec<HintId>,
     },
-    /// Some of an owner's hints were removed.
+    /// The job has deleted a batch of the hints that were stored for one owner.
     Forgotten {
         /// Whether the store may still hold more hints for the owner.
         more: bool,
@@ -96,7 +96,8 @@ pub struct HintCount {
     pub count: u64,
     /// The total size of the hints' keys and values.
     pub bytes: u64,
-    /// A lower bound of the pending hints' timestamps. It advances only after all pending hints have been delivered.
+    /// No pending hint has an earlier timestamp than this. Delivering only some of the hints does not update this
+    /// bound.
     pub oldest: Hlc,
     /// The number of hints that counted towards a sloppy quorum.
     pub counted: u64,

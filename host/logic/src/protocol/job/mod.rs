@@ -55,7 +55,8 @@ pub enum Job {
 pub enum Queue {
     /// The job joins the writer thread's next group commit. Hint jobs keep their order.
     Commit,
-    /// The job runs on the writer thread between two commits, after all writes and hint jobs that were queued earlier.
+    /// The job runs on the writer thread, between two group commits. All writes and hint jobs that were queued earlier
+    /// finish first.
     Maintenance,
     /// The job runs on a reader thread, and a client waits for the result.
     Read,
@@ -65,7 +66,7 @@ pub enum Queue {
     Plugin,
 }
 
-/// The result of a disk job, with one variant for each kind of [`Job`], in the same order.
+/// The result of a disk job. Each kind of [`Job`] has one variant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Written(WriteOutcome),
@@ -79,7 +80,8 @@ pub enum Outcome {
     Gc(GcOutcome),
 }
 
-/// A finished job. Only [`Job::done`] creates one, so no kind of job can omit the keys that it changed.
+/// A finished disk job, with its outcome and the keys that the job changed. [`Job::done`] is the only constructor, and
+/// always fills in those keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Done {
@@ -157,8 +159,8 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // Watchers need no notification of these removals. Their watches ended when the node lost the partition
-                // or the keyspace was dropped.
+                // Report no changed keys for a dropped partition or keyspace. Watches on those keys have already ended,
+                // when the node lost the partition or the keyspace was dropped.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },

@@ -27,7 +27,7 @@ pub enum MoveWork {
         partition: PartitionId,
         /// Restricts the removal of a partition's records to some keyspaces. `None`: all keyspaces.
         only: Option<KeyspaceFilter>,
-        /// The removal resumes after this storage key. Empty: from the start.
+        /// The deletion of the partition's records resumes after this storage key. Empty: start at the first record.
         after: Bytes,
     },
     /// Remove this node's records of dropped keyspaces, in bounded steps.
@@ -47,8 +47,8 @@ pub struct KeyspaceFilter {
     /// Remove a keyspace's records only if its replication factor is below this value. This protects a keyspace whose
     /// factor was raised after the removal was planned.
     pub below: u8,
-    /// Remove only the records of these keyspaces, whose owners are known to have copies. Another keyspace may have had
-    /// its replication factor lowered just now, and this node may have the only copy.
+    /// The keyspaces whose records may be deleted, because their owners are known to have copies. An unlisted keyspace
+    /// is spared: if its N was just lowered, this node may still have the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
@@ -56,7 +56,8 @@ pub struct KeyspaceFilter {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     Flushed,
-    /// Pairs of partition and replication factor: one for each combination in which this node stores records.
+    /// The partitions of which this node stores records. A partition is listed once for each replication factor among
+    /// the keyspaces of those records.
     Surveyed(Vec<(PartitionId, u8)>),
     Space(FreeSpace),
     /// One step of removing a partition's records has ended.

@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A call of a data type or a resolver for a client's read.
+/// A job that calls a plugin (a data type or a resolver) to compute the result of a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PluginJob {
     pub job: JobId,

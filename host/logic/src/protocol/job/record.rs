@@ -21,8 +21,8 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// Set if the store must allocate the version's dot. Holds a reading of the hybrid logical clock as input for
-    /// [`crate::index::dots`].
+    /// `Some` if the job must allocate a dot for the new version. The value is the current hybrid logical clock, which
+    /// the dot allocator ([`crate::index::dots`]) needs.
     pub allocate_dot: Option<u64>,
     /// Set for a client's write, as opposed to a repair. Such a write is rejected if the stored version is newer.
     pub fresh: bool,
@@ -32,8 +32,10 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// Apply the write only if the versions with these dots are already stored. The write's causal context deletes old
-    /// versions, so their replacements must be present. Empty if the written version is the only replacement.
+    /// The dots of sibling versions that must already be stored, or else the write is not applied.
+    ///
+    /// The write's causal context deletes old versions. That is safe only once all siblings that replace the old
+    /// versions are stored. Empty if the written version alone replaces the old versions.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -45,7 +47,8 @@ pub struct WriteJob {
 /// node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
-    /// The versions that the operation's quorum read returned. The write supersedes the causal context of that read.
+    /// The versions that the coordinator read from a quorum before this operation. The new version supersedes
+    /// everything in the causal context of that read.
     pub seen: Vec<Version>,
     pub action: ApplyAction,
     /// The client connection that sent the operation. A plugin failure is attributed to this connection.

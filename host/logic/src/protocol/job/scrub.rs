@@ -31,7 +31,8 @@ pub enum ScrubWork {
         /// The merge of the other owners' records of the key. Empty if no other owner has the key.
         record: Record,
     },
-    /// Mark restored records as verified by anti-entropy, so that the node still trusts them after a restart.
+    /// Record on disk that anti-entropy has compared these restored records with the other owners. The node then need
+    /// not repeat the comparison after a restart.
     Trust { keys: Vec<Key> },
 }
 
@@ -69,7 +70,7 @@ pub struct Scanned {
 pub struct Checked {
     /// The number of records checked.
     pub records: u64,
-    /// The total size of the checked records.
+    /// The total size of the records that scrub checked, in bytes.
     pub bytes: u64,
     /// The storage keys of the damaged records. These records stay on disk, but are not served.
     pub damaged: Vec<Bytes>,

@@ -31,8 +31,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // All writes to this record will be refused, for example after a read error. Return `Stored` as a
-            // placeholder: the function `merge_group` later replaces it with the refusal.
+            // An earlier error, such as a failed read, means that all writes to this record will be refused. `Stored`
+            // is only a placeholder here: the function `merge_group` replaces it with the refusal.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -57,7 +57,8 @@ impl Slot {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let made = match &apply.action {
-            // This replica stored the operation earlier, but has since dropped or lost the resulting record.
+            // A deduplication entry shows that this replica applied the operation. The local record no longer includes
+            // the result, because the record was dropped or lost since.
             ApplyAction::Operate(_) if known.is_some_and(|known| !superseded.covers(known.dot)) => {
                 return WriteOutcome::Refused(Refused::Store);
             }
@@ -110,7 +111,8 @@ impl Slot {
         }
     }
 
-    /// Finds the deduplication entry of the job's operation, in the current group commit or in the store.
+    /// Looks up the deduplication entry that shows that the job's data type operation was already applied. Searches the
+    /// current group commit first, and then the store.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = job.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
@@ -129,10 +131,11 @@ impl Slot {
         }
     }
 
-    /// Collects the input states for a CRDT operation, from the local record and from the coordinator's quorum read.
+    /// Collects the CRDT states to which an operation is applied. The states come from the local record and from the
+    /// coordinator's quorum read.
     ///
-    /// Skips local states that the quorum read shows as superseded, and vice versa. A version that the quorum read
-    /// returned is kept, although the read's causal context covers it.
+    /// Omits a local state if the read's causal context covers it and the read did not return it. Omits a state from
+    /// the read if the local record already has it or supersedes it.
     fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));

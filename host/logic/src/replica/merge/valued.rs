@@ -56,7 +56,7 @@ impl Slot {
     fn replace_all(&mut self, versions: Vec<Version>) {
         let candidate = |version| Candidate { row: Row::of(&version), fresh: Some(version) };
         self.candidates = versions.into_iter().map(candidate).collect();
-        // The resolver's result may equal the stored record, which then needs no write.
+        // Skip the disk write if the resolved versions equal the versions that are already stored.
         self.changed = !self.candidates.iter().map(|candidate| &candidate.row).eq(&self.before);
     }
 }

@@ -16,7 +16,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The maximum number of seeks in one job, so that the job does not delay writes for long.
+/// The maximum number of seeks in one job that deletes records of dropped keyspaces. The limit keeps the job from
+/// delaying writes for long.
 const SEEKS_MAX: usize = 256;
 
 pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<MoveOutcome, StoreError> {
@@ -31,8 +32,8 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // An empty resume key means that this partition is finished. The next job then picks the next partition that needs
-    // a sweep.
+    // Return an empty resume key once this partition has no records of dropped keyspaces left. The next job then picks
+    // another partition that has such records.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
@@ -117,8 +118,8 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Keep two of the five keyspaces in the digest table. The sweep must treat two others as dropped. It must spare
-        // the keyspace with the highest id, which looks newly created.
+        // Of the five keyspaces, the digest table keeps the first and the third. The sweep must delete the two other
+        // keyspaces whose ids are below `next`. The fifth keyspace counts as newly created, and must keep its records.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

@@ -27,7 +27,7 @@ fn scan_from(disk: &Disk, partition: PartitionId, bucket: u16) -> Scanned {
     }
 }
 
-/// Scans all partitions, and checks each suspect bucket.
+/// Scrubs all partitions. Returns the result of verifying each hash bucket that the scan reported as possibly corrupt.
 fn scrub_all(disk: &Disk) -> Vec<(Place, Checked)> {
     let mut found = Vec::new();
     for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
@@ -109,7 +109,7 @@ fn a_damaged_record_is_reported_refused_and_restored_from_other_owners() {
     assert!(crate::port::Read::get(&disk, Table::Digests, &kept).unwrap().is_some(), "the damaged bytes are kept");
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
-    // A late restore finds a readable record, and leaves it unchanged.
+    // A second restore job finds that the record is no longer damaged, and leaves the record unchanged.
     let late = ScrubWork::Restore { key: key("key 42"), record: Record::default() };
     assert_eq!(work(disk.ports(&FakeResolver::Work), &late), ScrubOutcome::Restored);
     assert_eq!(find(), ReadOutcome::Record(good));
@@ -134,7 +134,7 @@ fn a_lost_record_is_removed_from_the_digests_and_the_cache() {
     let lost = key("key 77").engine_key(PARTITION_BITS);
     let good = whole.record(&key("key 77")).versions()[0].clone();
     let place = key("key 77").place(PARTITION_BITS);
-    // The metadata cache still has the record that the disk is about to lose.
+    // Repeat a write to load the record's metadata into the cache. Then delete the record directly from the store.
     let again = [WriteJob { fresh: false, ..job(&key("key 77"), good) }];
     assert_eq!(merge_writes(disk.ports(&FakeResolver::Work), &again).0, [WriteOutcome::Stored]);
     disk.apply(vec![Change::Delete { table: Table::Records, key: lost.into() }], Durability::Sync).unwrap();

@@ -11,7 +11,8 @@ fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
     Shadow { active, candidate, runs: true }
 }
 
-/// A trial with `conflicts` conflicts of `versions` versions each. The active resolver kept the last version of each.
+/// Builds the input for a shadow resolver: `conflicts` conflicts with `versions` versions each. In each conflict, the
+/// active resolver kept the last version.
 fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
     let (mut columns, mut keys, mut verdicts) = (Columns::default(), Vec::new(), Vec::new());
     for i in 0..conflicts {

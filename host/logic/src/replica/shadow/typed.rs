@@ -11,10 +11,11 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A call to a data type, with its input states and the result of the keyspace's active plugin.
+/// A recorded call to a keyspace's active data type plugin: the input and the result. A shadow plugin repeats the call
+/// for comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called {
-    /// The data type applied an operation.
+    /// A call that applied a client's operation to a key's CRDT state.
     Operation {
         /// The dot and the timestamp of the operation.
         at: (Dot, Hlc),
@@ -29,7 +30,7 @@ pub enum Called {
         /// The CRDT states that the query ran on. There is at least one.
         states: Vec<Bytes>,
         question: Bytes,
-        /// The answer that the keyspace's active plugin returned.
+        /// The active data type plugin's answer to the client's query.
         answer: Bytes,
     },
 }
@@ -48,7 +49,8 @@ impl Called {
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {
-    /// Captures a call to a data type, for the plugin on trial to repeat. `None` if no trial is running.
+    /// Captures a call to the active data type plugin, so that a shadow plugin can repeat the call. Returns `None` if
+    /// the keyspace has no running shadow plugin.
     #[must_use]
     pub fn by_type(
         shadows: &Shadows,

@@ -173,7 +173,9 @@ fn many_differences_cost_little_more_than_their_records() {
     costs(20_000, 1_000);
 }
 
-/// All keys are in one partition. Run with `cargo test -p mks-logic --release --lib -- --ignored million --nocapture`.
+/// Measures the cost of anti-entropy on one partition with a million keys.
+///
+/// Run with `cargo test -p mks-logic --release --lib -- --ignored million --nocapture`.
 #[test]
 #[ignore = "minutes without --release"]
 fn of_a_million_keys_differences_cost_little_more_than_their_records() {
@@ -214,7 +216,7 @@ fn an_empty_owner_is_filled_from_either_side() {
         assert_eq!(end, End::Repaired);
         assert!(equal(&full, &empty));
         assert_eq!(stats.sent + stats.received, keys.len() as u64, "each record travels once");
-        // The records are spread over about 1,000 buckets, and fill 13 messages.
+        // The records fill 13 messages. One request per hash bucket would take about 1,000 requests.
         assert!(stats.steps < 40, "many buckets to a page: {stats:?}");
     }
 }
@@ -462,7 +464,8 @@ fn the_next_session_recovers_from_a_link_lost_at_any_message() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Two owners with arbitrary records become equal after one session in each direction for each range of epochs.
+    /// Anti-entropy makes two owners with arbitrary records equal. Each owner starts one session for each group of
+    /// epochs that is compared separately.
     #[test]
     fn owners_become_equal(
         left in prop::collection::vec((0usize..400, 1u64..4, 1u64..1_000), 0..300),

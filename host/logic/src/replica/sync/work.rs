@@ -17,11 +17,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// differing key, the owners exchange all slice digests, and then the record fingerprints of one slice.
 pub const SLICE_KEYS: usize = 32;
 
-/// The maximum number of record fingerprints that the peer lists for one slice of a bucket. The limit bounds memory.
+/// The maximum number of record fingerprints that the peer lists for one slice of a hash bucket. The limit bounds
+/// memory.
 ///
-/// A slice can reach this limit if the initiator has far fewer records than the peer. The initiator then chooses too
-/// few slices, because it counts only its own records. The peer lists the remaining fingerprints after the initiator
-/// has received more records.
+/// The owner that initiates anti-entropy chooses the number of slices from its own record count. If the peer has far
+/// more records, a slice can reach this limit. The peer lists the remaining fingerprints in a later comparison, after
+/// the initiator has received more records.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
 /// The approximate maximum number of bytes that one anti-entropy disk job reads. The job checks this limit between
@@ -123,7 +124,7 @@ impl Scan<'_> {
         record.versions().iter().any(|version| age.spans(version.epoch, epoch))
     }
 
-    /// Whether both of the comparing owners replicate the keyspace of `engine_key`.
+    /// Whether both owners in this anti-entropy session replicate the keyspace of `engine_key`.
     fn is_shared(self, engine_key: &[u8]) -> bool {
         let copies = Key::from_engine_key(engine_key).and_then(|key| self.ports.digests.copies(key.keyspace));
         copies.is_some_and(|copies| copies >= self.range.copies_min)
@@ -260,8 +261,8 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // The answer is full, so omit the remaining merged records. The initiator will compare the buckets of those
-            // records again.
+            // The answer has reached its size limit, so omit the remaining merged records. The requesting owner will
+            // compare the hash buckets of the omitted records again.
             more = true;
             break;
         }

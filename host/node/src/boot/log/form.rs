@@ -12,8 +12,9 @@ const TARGET: &str = "mks::boot::log";
 /// The format of log lines, as set by [`crate::boot::config::LogFormat`]. Each line begins with its timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Form {
-    /// `2026-12-24T18:00:00.000000Z  INFO mks::boot: the node is up node=1`
+    /// Plain text, such as `2026-12-24T18:00:00.000000Z  INFO mks::boot: the node is up node=1`.
     Text,
+    /// One JSON object per line, such as:
     /// `{"timestamp":"2026-12-24T18:00:00.000000Z","level":"INFO","message":"the node is up","node":"1"}`
     Json,
 }
@@ -28,7 +29,7 @@ impl Form {
         line.iter().position(|byte| *byte == end).map_or(line, |at| &line[at..])
     }
 
-    /// Formats a line with the current time.
+    /// Formats `message` as a log line that is timestamped with the current time.
     pub(super) fn line(self, level: Level, message: &str) -> Vec<u8> {
         let mut time = String::new();
         // Writing to a string can't fail.

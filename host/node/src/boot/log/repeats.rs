@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// After this long without a repetition, the logger treats a message as new and writes its next occurrence.
 const QUIET: Duration = Duration::from_secs(10);
-/// How often a message that keeps repeating is written, with its count.
+/// While a log message keeps repeating, the logger writes it once per this period, with the number of repetitions.
 const SUMMARY_PERIOD: Duration = Duration::from_secs(600);
 /// The most log messages that are tracked for deduplication. Further ones are written at every occurrence.
 const TEXTS_MAX: usize = 1_000;
@@ -21,19 +21,19 @@ pub(super) struct Repeats(HashMap<Vec<u8>, Tracked>);
 
 #[derive(Debug)]
 struct Tracked {
-    /// When the message was last written.
+    /// When the logger last wrote this log message to the output.
     written: Instant,
-    /// When the message last occurred.
+    /// When this log message last occurred, even if the logger suppressed it as a repetition.
     last_seen: Instant,
-    /// The number of occurrences since the message was last written.
+    /// The number of repetitions that the logger has suppressed since it last wrote this log message.
     count: u64,
-    /// The line of the latest occurrence.
+    /// The full log line of the latest repetition, including its timestamp.
     line: Vec<u8>,
 }
 
 impl Tracked {
-    /// The time at which the logger must write this message's repetition count. If the message was not repeated, the
-    /// logger forgets the message at that time.
+    /// When the logger must next handle this log message. The logger then writes the number of suppressed repetitions,
+    /// or stops tracking the message if there were none.
     fn due(&self) -> Instant {
         (self.last_seen + QUIET).min(self.written + SUMMARY_PERIOD)
     }
@@ -42,10 +42,10 @@ impl Tracked {
 /// A summary of the repetitions of a message since it was last written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Repeated {
-    /// The line of the latest occurrence.
+    /// The full log line of the latest repetition, including its timestamp.
     pub(super) line: Vec<u8>,
     pub(super) count: u64,
-    /// The time from when the repeated message was last written to its latest occurrence.
+    /// The period that `count` covers: from the last time the logger wrote this log message to its latest repetition.
     pub(super) time: Duration,
 }
 
@@ -102,7 +102,8 @@ impl Repeats {
 mod tests {
     use super::*;
 
-    /// Logs `text` at `seconds` after `start`. Returns whether it would be written.
+    /// Passes the log message `text` to the deduplicator at the time `start` plus `seconds`. Returns false if the
+    /// message is suppressed as a repetition.
     fn log(repeats: &mut Repeats, start: Instant, seconds: u64, text: &str) -> bool {
         repeats.is_new(start + Duration::from_secs(seconds), text.as_bytes(), text.as_bytes())
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The size limit of the queued lines.
+/// The maximum total size of the log lines that wait to be written, in bytes.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// The longest time that the log thread sleeps while the queue is empty.
 const IDLE: Duration = Duration::from_secs(3_600);
@@ -36,7 +36,7 @@ struct Queue {
     bytes: usize,
     dropped: u64,
     repeats: Repeats,
-    /// The log thread has dequeued lines that it has not written yet.
+    /// Whether the log thread has taken lines from the queue that it has not written yet.
     writing: bool,
     closed: bool,
 }
@@ -150,10 +150,10 @@ impl Sink {
     }
 }
 
-/// The output file, normally stderr.
+/// The file to which log lines are written, normally stderr.
 struct Out {
     file: File,
-    /// The last write ended in the middle of a line.
+    /// Whether only a part of the last log line was written.
     torn: bool,
 }
 
@@ -175,7 +175,8 @@ impl Out {
                     self.torn = !bytes.is_empty();
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // Another process that shares the descriptor has set it to non-blocking mode.
+                // The output is full and non-blocking, so wait and retry. Another process that shares the file
+                // descriptor can set it to non-blocking mode.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(BUSY),
                 Err(error) => return Err(error),
             }
@@ -188,7 +189,7 @@ impl Out {
 #[derive(Debug)]
 pub(super) struct Lines(pub(super) Arc<Sink>);
 
-/// A writer that queues one line.
+/// An `io::Write` that adds one log line to the log thread's queue.
 #[derive(Debug)]
 pub(super) struct Line<'a> {
     sink: &'a Sink,
@@ -298,7 +299,7 @@ mod tests {
         let (sink, mut reader, thread) = running(Form::Text);
         let line = |number: usize| format!("{number} {}\n", "x".repeat(1_000)).into_bytes();
         let all = 4 * QUEUE_BYTES_MAX / 1_000;
-        // This must not block, although nothing reads the pipe.
+        // Logging must not block, although nothing reads from the pipe that receives the log lines.
         (0..all).for_each(|number| sink.add(&line(number), false));
         let (mut read, mut missing, mut text) = (0, 0, String::new());
         while read + missing < all {

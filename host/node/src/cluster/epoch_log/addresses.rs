@@ -108,7 +108,7 @@ async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (Nod
     (boot_id == member.boot_id).then(|| Refusal::address_taken(join.node, address, other))
 }
 
-/// Why a joining process can't have the addresses that it advertises.
+/// Why the leader does not accept the addresses that a joining node advertises.
 pub(super) enum AddressConflict {
     /// Another running member has one of the addresses.
     InUse(Refusal),

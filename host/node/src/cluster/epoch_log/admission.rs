@@ -162,8 +162,8 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     if core.is_leader() {
         return admit(core, &join, release).await;
     }
-    // Record the sender's address before looking up the leader's address. The sender may be the last known leader,
-    // restarted at a new address.
+    // Record the joining node's address before looking up the leader's address. The joining node may itself be the last
+    // known leader, which has restarted at a new address.
     core.discovered.record_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
@@ -190,9 +190,10 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // This check can race with a rise of the cluster's feature level, but the race is harmless. A node that is too old
-    // for the new level can't apply the log, so it retries its join. The retry fails this check, and the node never
-    // becomes active.
+    // Reject a joining node whose release does not support the cluster's feature level.
+    //
+    // The level may rise just after this check, which is harmless. A node that is too old for the new level can't apply
+    // the log, so it retries its join. This check then rejects the retry, and the node never becomes active.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());

@@ -14,8 +14,8 @@ const FORMAT: u8 = 7;
 ///
 /// An old release rejects this unknown byte, and so can't silently ignore the fields that newer levels have added.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Zero padding that lets this release decode a cluster state from an earlier release. Each field that the old state
-/// lacks reads one byte of padding, and decodes as zero.
+/// Zero bytes that are appended to an encoded cluster state before decoding. A state from an earlier release lacks the
+/// newer fields. Each missing field consumes one of these bytes, and decodes as zero.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
 /// Why a value could not be encoded or decoded.

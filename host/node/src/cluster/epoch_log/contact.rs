@@ -16,7 +16,7 @@ const LEADERLESS_WAIT: Duration = Duration::from_secs(5);
 /// A new leader waits this long before it logs members as unreachable, so that all live members can respond first.
 const SILENCE_WAIT: Duration = Duration::from_secs(10);
 
-/// The last logged reachability of the leader and the members.
+/// Remembers whether Raft has a leader and which members are unreachable, so that only changes are logged.
 #[derive(Default)]
 pub(super) struct Contact {
     leaderless_since: Option<Instant>,

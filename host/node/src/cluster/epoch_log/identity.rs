@@ -44,7 +44,7 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Writes the identity and syncs it to disk.
+    /// Stores the data directory's identity (its node and its cluster), and syncs the store to disk.
     pub(super) fn save(&self, store: &dyn Store) -> Result<(), StoreError> {
         save(store, "identity", KEY, self)
     }

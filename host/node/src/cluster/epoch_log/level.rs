@@ -60,7 +60,8 @@ fn boot_ids(state: &State) -> MemberBootIds {
     living.map(|(node, member)| (*node, member.boot_id)).collect()
 }
 
-/// Queries the releases of all members that are not dead. Members that don't respond are omitted.
+/// Asks each member that is not dead which feature level its software release supports. The result omits members that
+/// don't respond.
 async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release> {
     let query = async |node: NodeId| {
         if node == core.options.node {
@@ -91,8 +92,8 @@ async fn raise(core: &Core, entry: Entry) {
 
 /// Logs which members keep the cluster's feature level from rising, whenever that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // A cluster that is still forming needs a higher feature level only to turn on access control. Otherwise there is
-    // nothing to report.
+    // Log nothing while a new cluster has no ring yet, unless the cluster must start with access control. Without
+    // access control, the cluster can form at its current feature level.
     if state.ring.is_none() && !core.options.users {
         return;
     }

@@ -2,7 +2,8 @@
 //!
 //! Only this folder depends on openraft. Keys, values and hints never enter the log.
 //!
-//! Each module imports only modules above it in this list. To read from the top down, start at [`RaftLog::start`].
+//! The modules below are declared in dependency order: each imports only those declared before it. For an overview,
+//! start reading at [`RaftLog::start`].
 
 mod interface;
 mod codec;

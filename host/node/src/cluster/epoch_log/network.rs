@@ -64,7 +64,8 @@ pub(super) type Metrics = Arc<OnceLock<watch::Receiver<RaftMetrics<u64, BasicNod
 /// Creates a [`Connection`] for each node that openraft calls.
 pub(super) struct Network {
     wire: Arc<dyn Wire>,
-    /// This node's cluster id. It is zero until the node has joined, and Raft sends nothing before that.
+    /// The id of this node's cluster, or zero until this node has joined a cluster. Raft sends no messages while the id
+    /// is zero.
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
     /// Raft's metrics, which list the current voters.
@@ -112,7 +113,8 @@ pub(super) struct Connection {
     cluster: watch::Receiver<u128>,
     state: watch::Receiver<Arc<State>>,
     target: NodeId,
-    /// The peer's address from Raft's membership. It is used until the cluster state has an address for that peer.
+    /// The peer's address according to Raft's membership. This address is used only until the cluster state lists an
+    /// address for the peer.
     first_address: String,
     metrics: Metrics,
     discovered: Arc<Discovered>,
@@ -199,8 +201,8 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // Release the concurrency permit, so that a learner that is down does not block the sends to other
-            // learners.
+            // Only a few large messages may be in flight to learners at once. Give up this call's permit, so that a
+            // learner that is down does not block the messages to other learners.
             drop(permit);
             call.await
         });
@@ -256,8 +258,9 @@ impl RaftNetwork<TypeConfig> for Connection {
         let (expect, got) = (piece(0), piece(rpc.offset));
         let (address, body) = (self.address(), self.wrap(rpc)?);
         match self.wire.call(&address, Kind::Snapshot, body, option.hard_ttl()).await {
-            // A follower that restarts during a snapshot transfer loses the chunks that it has received. openraft
-            // resends the snapshot from the beginning only after a `SnapshotMismatch` error.
+            // A follower that restarts during a snapshot transfer loses the earlier chunks, and refuses the next chunk.
+            // Report the refusal as `SnapshotMismatch`, because only that error makes openraft resend the whole
+            // snapshot.
             Err(WireError::Refused(reason)) if got.offset > 0 => {
                 debug!(node = %self.target, reason, "a piece of a snapshot was refused: it is sent from the beginning");
                 let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
@@ -308,8 +311,8 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // If the follower rejects the first chunk of a snapshot, there is no transfer to restart. So the error is a
-        // plain `Unreachable`.
+        // If the follower refuses the first chunk, the snapshot transfer need not go back to the beginning. So the
+        // error is `Unreachable`, not `SnapshotMismatch`.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

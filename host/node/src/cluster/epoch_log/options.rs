@@ -113,8 +113,8 @@ pub enum StartError {
         /// The cluster id of the seed node.
         cluster: u128,
     },
-    /// A seed node refused to report its cluster, so a cluster may already exist. This node may have lost its disk, and
-    /// with it that cluster's key.
+    /// A seed node refused to report whether it belongs to a cluster, so this node must not create one. For example,
+    /// this node may have lost its disk, and with it the existing cluster's secret key.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"
@@ -122,7 +122,7 @@ pub enum StartError {
     SeedRefused {
         /// The address of the seed node.
         address: String,
-        /// The error that the seed node returned.
+        /// The seed node's reason for refusing to report its cluster.
         reason: String,
     },
     /// A newer release wrote the data directory, at a feature level that this release does not support.

@@ -25,7 +25,8 @@ const CHANGE_WAIT: Duration = Duration::from_secs(5);
 /// The initial and maximum delay of the exponential backoff after a Raft membership change fails.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A new leader waits this long before it changes the voters, so that all live voters can respond first.
+/// A new Raft leader waits this long before it changes the set of voters. The wait gives every live voter time to
+/// respond, so that none is mistaken for down.
 const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 /// A learner may become a voter only if it lags by at most this many log entries. A voter with so little lag can help
 /// to commit new entries at once.
@@ -71,12 +72,13 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// The conditions that the leader's loop waits on, each with the time when this node first observed the condition.
+/// When this node first observed each of several cluster events. The leader's reconciliation loop measures its waiting
+/// periods from these times.
 struct Observed {
     epoch: (Epoch, Instant),
-    /// The number of membership changes requested so far, and the time when that number last changed.
+    /// The total number of requested membership changes, and when this node saw that total change.
     asked: (u64, Instant),
-    /// When the expected number of members had joined a new cluster.
+    /// When this node saw that all expected members had joined a new cluster.
     complete: Option<Instant>,
     /// Nodes that have left the cluster but are still Raft learners.
     departed: BTreeMap<u64, Instant>,
@@ -86,7 +88,8 @@ struct Observed {
 }
 
 impl Observed {
-    /// Whether this node has been the leader long enough to have a response from every voter that is up.
+    /// Whether this node has been the Raft leader long enough to tell which voters are down from their missing
+    /// responses.
     fn knows_who_answers(&self, voters: usize) -> bool {
         voters == 1 || self.leads.is_some_and(|since| since.elapsed() >= ANSWERS_WAIT)
     }
@@ -182,7 +185,8 @@ fn next_change(
     }
     let membership = metrics.membership_config.membership();
     let left_out = |(node, _): &(&NodeId, &Member)| membership.get_node(&node.0).is_none();
-    // Don't add Raft learners while a node is joining, because the join handler adds that node as a learner.
+    // Don't add Raft learners while a join request is being handled. The join handler itself adds the joining node as a
+    // learner.
     let none_joins = core.admissions.try_lock().is_ok();
     if let Some((node, member)) = state.members.iter().find(left_out).filter(|_| none_joins) {
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
@@ -211,8 +215,8 @@ fn next_change(
     (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), what))
 }
 
-/// Maps the description of each failed Raft membership change to its exponential backoff. Only the first failure of a
-/// change is logged.
+/// The exponential backoff of each Raft membership change that has failed, keyed by the change's description. Only the
+/// first failure of each change is logged.
 #[derive(Default)]
 struct Backoffs(BTreeMap<String, (Instant, Duration)>);
 
@@ -253,8 +257,7 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Obs
     left.into_iter().filter(is_due).collect()
 }
 
-/// Whether Raft's set of voters is complete. The target set is computed as if every member were caught up and
-/// reachable.
+/// Whether Raft already has the voters that the leader would choose if every member were reachable and caught up.
 fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();

@@ -70,7 +70,8 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let second = local_write(20, "eggs", &read(&here).1);
     assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [WriteOutcome::DotAllocated { counter: 11 }]);
     assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
-    // The superseded write arrives late, directly or as a hint. It is acknowledged, and needs no new timestamp.
+    // The write "milk" arrives after "eggs", which supersedes it. The owner acknowledges "milk" without demanding a
+    // newer timestamp, whether it comes from the coordinator or from a hint.
     for fresh in [true, false] {
         assert_eq!(commit_group(&there, &[replicated(&first, 10, fresh)]), [WriteOutcome::Stored]);
         assert_eq!(read(&there), read(&here));
@@ -118,7 +119,7 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     disk.restart();
     let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
-    // Restore the record from an owner that had only the first of the three writes.
+    // The restored record has only the first of the three writes. Deliver that write again, as a repair would.
     commit_group(&disk, &[replicated(&writes[0], 10, false)]);
     assert_eq!(
         commit_group(&disk, &[local_write(50, "new", &Context::default())]),

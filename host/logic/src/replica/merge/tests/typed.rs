@@ -11,7 +11,8 @@ fn tally() -> Key {
     Key { keyspace: TALLIES, ..key("tally") }
 }
 
-/// An operation that node 1 coordinates. `seen` is the record that its quorum read returned.
+/// Builds the write job for a data type operation that node 1 coordinates. `seen` is the record that node 1 read from a
+/// quorum.
 fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     let action = ApplyAction::Operate(Bytes::from_static(text.as_bytes()));
     let apply = Some(Apply { seen: seen.versions().to_vec(), action, connection: 0 });
@@ -20,7 +21,7 @@ fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     WriteJob { allocate_dot: Some(at), superseded, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
 }
 
-/// The write that replicates the result of an operation to another owner.
+/// Builds the write job by which another owner stores the CRDT state that `job` produced.
 fn replicated(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
     let WriteOutcome::Applied { counter, state, superseded, .. } = outcome else { panic!("{outcome:?}") };
     let text = std::str::from_utf8(state).unwrap();
@@ -62,7 +63,7 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let outcome = commit_group(&here, std::slice::from_ref(&first)).remove(0);
     let copy = replicated(&first, &outcome);
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
-    // Another coordinator writes a concurrent state.
+    // Node 2 coordinates a concurrent operation, whose CRDT state becomes a sibling on the second owner.
     let state = Some("2/2/7 x");
     let theirs = WriteJob { superseded: there.record(&tally()).context(), ..operate(12, "", &Record::default()) };
     let theirs = WriteJob {
@@ -77,7 +78,8 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let next = operate(20, "b", &there.record(&tally()));
     let outcome = commit_group(&here, std::slice::from_ref(&next)).remove(0);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
-    // The new state supersedes both siblings. A late copy of a sibling does not bring it back.
+    // On the second owner, the new CRDT state supersedes both sibling states. Node 2's state stays superseded when it
+    // arrives again.
     let copy = replicated(&next, &outcome);
     assert_eq!(commit_group(&there, &[copy, theirs]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!((lines(&there), there.record(&tally()).digest()), (lines(&here), here.record(&tally()).digest()));
@@ -122,7 +124,8 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     let outcomes = commit_group(&disk, &[again(20, 10)]);
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { counter: 12, reply: None, .. }]), "{outcomes:?}");
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
-    // The record lacks the dot of the retried operation, so the owner must not acknowledge the retry.
+    // The retry claims that its first attempt got dot counter 77. The record does not cover that dot, so the owner must
+    // refuse the retry.
     assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 

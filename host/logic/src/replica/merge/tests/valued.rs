@@ -112,7 +112,8 @@ fn all_siblings_are_kept_until_the_value_resolver_works_again() {
 fn a_write_is_refused_if_the_value_to_merge_with_is_damaged() {
     let disk = Disk::default();
     commit_group(&disk, FakeResolver::Work, &[words(1, 5, Some("a"))]);
-    // Keep the cached metadata, so that the damage shows only when the value is read.
+    // Corrupt the stored record, but keep its cached metadata intact. The next write then notices the corruption only
+    // when it reads the stored value.
     let meta = MetaCache::get(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS)).unwrap();
     disk.damage(&words(1, 5, None).key);
     MetaCache::put(&disk, &words(1, 5, None).key.engine_key(crate::testing::PARTITION_BITS), meta);
