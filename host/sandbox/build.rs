@@ -38,7 +38,8 @@ const DATA_TYPES: [(&str, &str); 6] = [
 ];
 /// The built-in resolvers that merge siblings at read time, as (directory, plugin name).
 const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];
-/// The inputs of the plugin build outside `plugins`. A change to any of them triggers a rebuild.
+/// The paths outside the directory `plugins` that the built-in plugins depend on. A change to any of these paths
+/// rebuilds the plugins.
 const SOURCES: [&str; 4] = ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src"];
 
 fn main() -> Result<()> {
@@ -88,10 +89,10 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Returns the cargo target directory for building plugins. All build profiles use the same directory.
 ///
-/// Each clone of the repository normally gets its own directory. If `builds_std` is set, the clones share one, so that
-/// the standard library is compiled only once.
+/// Each clone of the repository normally gets its own directory. `builds_std` means that the plugin build also compiles
+/// Rust's standard library. All clones then share one directory, so that the library is compiled only once.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
-    // OUT_DIR is <target>/<profile>/build/<package>/out.
+    // Cargo sets `OUT_DIR` to <target>/<profile>/build/<package>/out, so the target directory is four levels up.
     let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");
     let mut clone = DefaultHasher::new();
     root.hash(&mut clone);

@@ -19,7 +19,8 @@ use wasmtime::component::InstancePre;
 
 /// The interface that makes a component a storage adapter.
 pub(crate) const INTERFACE: ContractInterface = ContractInterface("my-key-store:storage-adapter/adapter@0.1.1");
-/// The maximum number of memtables that are full at the same time, as stated in the WIT contract.
+/// The maximum number of full memtables that a storage engine holds at once. The WIT contract promises this number to
+/// storage adapters.
 const MEMTABLES_FULL_MAX: u64 = 7;
 /// The number of worker threads that a storage adapter may configure for a storage engine.
 const WORKERS: std::ops::RangeInclusive<u32> = 2..=64;
@@ -32,7 +33,7 @@ pub struct OpenedAdapter {
     pub plan: Option<StoragePlan>,
     /// Transforms the values that the node stores and loads. `None` if the adapter does not intercept values.
     pub values: Option<Arc<ValueAdapter>>,
-    /// Set if the plugin is a storage engine rather than an adapter.
+    /// The storage engine that the plugin itself implements. `None` if the plugin is only a storage adapter.
     pub engine: Option<Arc<StorageEngine>>,
 }
 

@@ -1,5 +1,6 @@
 //! Host bindings, generated from the WIT contracts in `proto/plugin`.
-// The host uses only the interfaces of some worlds, because a component may implement just a part of a world.
+// Some generated code is unused. A plugin may implement just a part of a WIT world, so the host uses some worlds only
+// through their individual interfaces.
 #![allow(dead_code, unsafe_code, missing_debug_implementations, unreachable_pub, clippy::all)]
 
 /// Bindings for resolvers. A resolver that reads only metadata implements a subset of the WIT world `value-resolver`.

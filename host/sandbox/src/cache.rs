@@ -30,7 +30,7 @@ const FORMAT: &str = "my-key-store plugin cache 1";
 pub enum CacheState {
     /// All files match the recorded fingerprint. A new directory also counts as intact.
     Intact,
-    /// The directory did not match the fingerprint. The affected plugins are compiled again on their next use.
+    /// The cached files did not match their recorded hashes. The affected plugins are compiled again on their next use.
     Repaired {
         /// The sorted names of the files that were deleted from the cache. The list can be empty, for example if only
         /// the cache's file of hashes (the fingerprint) was damaged.
@@ -57,7 +57,8 @@ pub(crate) struct Tree {
 }
 
 impl Cache {
-    /// Opens the cache, deletes the files that do not match the fingerprint, and updates the fingerprint.
+    /// Opens the native code cache. Deletes the files that do not match their recorded hashes, and updates the file
+    /// that records those hashes.
     pub(crate) fn open(directory: &Path, tag: String) -> Result<(Self, CacheState), SandboxError> {
         let unusable =
             |error: io::Error| SandboxError::Directory { directory: directory.to_owned(), reason: error.to_string() };
@@ -196,8 +197,8 @@ impl Cache {
     }
 }
 
-/// Deletes every entry of the cache directory that `recorded` does not list. Such an entry is never read, because it
-/// could be a symlink to any path.
+/// Deletes everything in the cache directory that has no hash in `recorded`. An unrecorded file is deleted without
+/// being read, because it could be a symlink to any path.
 fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {
@@ -231,8 +232,8 @@ pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 impl Tree {
-    /// Reads and hashes all files of a directory that has no subdirectories. An empty path is treated as an empty
-    /// directory.
+    /// Builds the Merkle tree of the files in `directory`, which must have no subdirectories. If `directory` is the
+    /// empty string, returns the tree of an empty directory.
     pub(crate) fn of(directory: &Path) -> io::Result<Self> {
         if directory.as_os_str().is_empty() || fs::read_dir(directory)?.next().is_none() {
             return Ok(Self { root: blake3::hash(b"").to_hex().to_string(), files: BTreeMap::new() });
@@ -245,7 +246,7 @@ impl Tree {
         })
     }
 
-    /// Returns the hash that a `Tree` records for one file, without reading the other files.
+    /// Computes one file's leaf hash in the directory's Merkle tree, without reading the other files.
     fn hash(file: &Path) -> io::Result<String> {
         Ok(Self::node(file)?.item.hash.to_hex_string())
     }

@@ -122,7 +122,7 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
 /// # Errors
 /// Fails if a plugin call fails, or the plugin rejects every operation.
 pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Duration) -> Result<PluginStats, String> {
-    /// The number of operations that build the states for the benchmark.
+    /// The number of operations that are applied to build the two CRDT states that the benchmark uses.
     const OPS: u64 = 64;
     let text = |error: DataTypeError| error.to_string();
     let tested = TestedDataType { data_type, operations, warm: RefCell::default(), sampler: RefCell::default() };
@@ -180,7 +180,7 @@ fn columns(batch: &[&[Version]]) -> Columns {
     columns
 }
 
-/// Picks one of the author's samples, deterministically from `seed`.
+/// Picks one of the sample inputs that the plugin's author supplied. The choice depends only on `seed`.
 fn one_of(given: &[Vec<u8>], seed: u64) -> Option<Vec<u8>> {
     Random::new(seed).pick(given).cloned()
 }
@@ -190,8 +190,8 @@ fn contents(conflict: &[Version]) -> Values {
     Values { key: Bytes::from_static(b"key"), values }
 }
 
-/// Runs `call` in a plugin instance. `life` selects whether the instance is new or reused. An instance whose call fails
-/// is dropped.
+/// Runs `call` in a plugin instance. `Life::Fresh` creates a new instance, and `Life::Warm` reuses the instance in
+/// `kept`. If the call fails, the instance is dropped.
 fn with_instance<I, T, E>(
     life: Life,
     kept: &RefCell<Option<I>>,
@@ -252,8 +252,8 @@ impl mks_laws::Resolver for TestedResolver<'_> {
             return None;
         }
         let (columns, values) = (columns(&[conflict]), contents(conflict));
-        // Skip the plugin call if the siblings are too large to merge. A real node does so too, and returns all
-        // siblings to the client.
+        // If the siblings are too large to merge, keep all of them without calling the resolver. This check mirrors a
+        // running node, which returns such siblings to the client unmerged.
         if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
             return Some(Ok(Answer::KeepAll));
         }

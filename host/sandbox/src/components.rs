@@ -160,7 +160,7 @@ fn read_verified(path: &Path, hash: ResolverHash) -> io::Result<Option<Vec<u8>>>
 
 fn write(folder: &Path, bytes: &[u8]) -> io::Result<ResolverHash> {
     let hash = ResolverHash(*blake3::hash(bytes).as_bytes());
-    // The directory may have been deleted while the node was running.
+    // Recreate the plugin directory, in case it was deleted while the node was running.
     make_directory(folder)?;
     write_atomic(&path(folder, hash), bytes)?;
     File::open(folder)?.sync_all()?;

@@ -2,14 +2,14 @@
 
 use mks_logic::port::ResolverHash;
 
-/// Counters since the sandbox was opened.
+/// Counts the plugin calls and compilations since the sandbox was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SandboxCounters {
-    /// One entry per resolver, with the built-in resolvers first.
+    /// The counters of each resolver. The built-in resolvers come first.
     pub resolvers: Vec<ResolverCounters>,
     /// The number of times that each storage adapter was opened successfully, by adapter name.
     pub adapter_calls: Vec<(String, u64)>,
-    /// Components that were compiled.
+    /// The number of plugin components that were compiled to native code.
     pub compiled: u64,
     /// Components whose native code was found in the cache.
     pub cache_hits: u64,

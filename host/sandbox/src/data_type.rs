@@ -1,12 +1,15 @@
-//! Runs data types: CRDT plugins whose values clients change with operations and replicas merge.
+//! Runs data types, which are plugins that implement CRDTs. Clients change a value with operations, and replicas merge
+//! their copies of the value.
 //!
 //! Every call gets a fresh instance. The sizes of inputs and outputs are limited, and a failed call never changes the
 //! stored state.
 //!
-//! An accepted value must stay readable, even if its copies grow independently during a network partition. A merge
-//! takes about three times the memory and time of an operation on one copy, and more for each disjoint copy. So an
-//! operation that enlarges a value may use only a part of the memory limit ([`DataTypeError::Full`]). All other calls
-//! may use the rest.
+//! A stored value must stay mergeable, even if its copies grow independently during a network partition. A merge takes
+//! about three times the memory and time of an operation on one copy. Each further copy with different content adds to
+//! that cost.
+//!
+//! To leave memory for merges, an operation that enlarges a value may use only a part of the memory limit. Beyond that
+//! part, the operation fails with [`DataTypeError::Full`]. All other calls may use more.
 
 use crate::bindings::datatype::{crdt, crdt_delta};
 use crate::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
@@ -31,11 +34,11 @@ pub const STATES_MAX: usize = 64;
 /// The maximum total size of the CRDT states that one plugin call merges as a batch. Larger states are merged one per
 /// call, because the plugin's memory is freed only when a call ends.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
-/// A plugin call gets one extra millisecond for this many input bytes. That is ample: the or-set data type needs only a
-/// fraction of the time, even for many short strings.
+/// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
+/// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// Converts the size of a CRDT state into a number of conflicts. The circuit breaker needs that number, because it
-/// grants CPU time per conflict.
+/// The circuit breaker for slow plugins allows CPU time per conflict, but data type calls have no conflicts. So each
+/// `BYTES_PER_CONFLICT` bytes of CRDT state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
 /// needs less than 100 bytes per input byte.
@@ -52,7 +55,7 @@ pub struct Effect {
     /// The operation's effect as a CRDT delta, for sending to other replicas. Set only if the delta is smaller than the
     /// full state.
     pub delta: Option<Vec<u8>>,
-    /// The reply for the client.
+    /// The data type's reply to the client that sent the operation.
     pub reply: Option<Vec<u8>>,
 }
 
@@ -67,7 +70,8 @@ pub enum DataTypeError {
     TooLarge {
         /// The item that is too large, such as a state or an operation.
         what: &'static str,
-        /// The actual size, in bytes or as a number of states.
+        /// The size of the oversized item. For a merge with too many CRDT states, this is the number of states.
+        /// Otherwise it is in bytes.
         amount: usize,
         max: usize,
     },
@@ -77,7 +81,8 @@ pub enum DataTypeError {
          or use several keys"
     )]
     Full {
-        /// Names what exceeds its limit: the CRDT state, or the memory that the operation uses.
+        /// The quantity that is over its limit, for the error message: the size of the CRDT state, or the memory that
+        /// the operation uses.
         what: &'static str,
         bytes: usize,
         max: usize,
@@ -116,7 +121,7 @@ impl From<DataTypeError> for TypeError {
 /// Calls of a data type since it was loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DataTypeCounters {
-    /// Calls of any function.
+    /// The total number of calls into the plugin.
     pub calls: u64,
     /// Calls that trapped, timed out or exceeded a resource limit.
     pub failures: u64,
@@ -249,7 +254,8 @@ impl DataType {
         self.hash
     }
 
-    /// Whether states can be compared by summaries.
+    /// Whether the data type can summarize a CRDT state, so that replicas can compare summaries instead of whole
+    /// states.
     #[must_use]
     pub fn has_summaries(&self) -> bool {
         self.delta.is_some()
@@ -468,8 +474,9 @@ impl DataType {
         answer
     }
 
-    /// Decides whether the client or the plugin is to blame for a failed operation or query. A rejection normally
-    /// blames the client. It blames the plugin if the plugin can't read the stored CRDT state either.
+    /// Decides whether the client or the plugin is at fault for a failed operation or query. If the plugin rejected the
+    /// request, the client is normally at fault. But if the plugin also rejects the stored CRDT state, the error counts
+    /// as a plugin failure.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {

@@ -35,7 +35,8 @@ const TABLE_ELEMENTS_MAX: usize = 10_000;
 const DUMP: &str = "wasm coredump";
 /// Bytes of an instance's memory that stay resident for the next instance. The rest is returned to the OS.
 const KEEP_BYTES: usize = 1 << 20;
-/// Bytes of an instance's table that stay resident for the next instance.
+/// The bytes of a WebAssembly table that stay in RAM after a plugin instance is dropped, for reuse by the next
+/// instance.
 const KEEP_TABLE_BYTES: usize = 64 << 10;
 /// The maximum number of resource handles per instance. The plugin worlds define no resources.
 const HANDLES_MAX: usize = 16;
@@ -134,7 +135,8 @@ fn is_shortage(error: &wasmtime::Error) -> bool {
     if error.is::<PoolConcurrencyLimitError>() || error.is::<OutOfMemory>() {
         return true;
     }
-    // System call errors are matched by their text, because their type belongs to an indirect dependency.
+    // Recognize a failed system call by the error's text. The error's type can't be named here, because it belongs to
+    // an indirect dependency.
     !error.is::<Trap>() && error.chain().any(|cause| cause.to_string().contains("(os error "))
 }
 
@@ -152,7 +154,8 @@ impl Engine {
     pub(crate) fn new(options: &SandboxOptions) -> Result<Self, SandboxError> {
         let broken = |error: wasmtime::Error| SandboxError::Engine(format!("{error:#}"));
         let engine = wasmtime::Engine::new(&config(options, RESERVATION_BYTES));
-        // Fall back to a smaller reservation on systems that have a small or restricted address space.
+        // If creating the engine failed, retry with less address space reserved for each WebAssembly memory. Some
+        // systems have a small or restricted address space.
         let engine =
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
         start_clock(&engine).map_err(|error| SandboxError::Engine(error.to_string()))?;
@@ -180,14 +183,15 @@ impl Engine {
             return CallError::Failed(reason);
         }
         let shortages = self.shortages.fetch_add(1, Relaxed) + 1;
-        // Log only at powers of two, because every call may fail until resources are freed.
+        // Log only the 1st, 2nd, 4th, 8th, ... shortage. Every plugin call may fail until resources are freed, which
+        // would flood the log.
         if shortages.is_power_of_two() {
             tracing::warn!(shortages, reason, "no capacity to run a plugin; requests that need it are refused as busy");
         }
         CallError::NoSpace(reason)
     }
 
-    /// The number of calls that failed because the node lacked memory or a pool slot.
+    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
     pub(crate) fn shortages(&self) -> u64 {
         self.shortages.load(Relaxed)
     }
@@ -224,7 +228,7 @@ impl Engine {
     }
 }
 
-/// How long a call may take.
+/// The time limit of one plugin call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     ticks: u64,
@@ -238,7 +242,7 @@ impl Deadline {
 
     /// Creates a deadline of at least `ms` milliseconds and at most two ticks more.
     pub(crate) const fn new(ms: u64) -> Self {
-        // Add one timer tick, because the current tick may be about to end.
+        // The timer's current tick may be about to end, so add one tick to guarantee at least `ms` milliseconds.
         let ticks = ms.div_ceil(TICK.as_millis() as u64);
         Self { ticks: if ticks == 0 { 2 } else { ticks + 1 }, ms }
     }
@@ -248,8 +252,8 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// The number of timer ticks until the host first samples the CPU time of a plugin call. This is half of the call's
-    /// deadline.
+    /// Returns half of the deadline, in timer ticks. At that point, the host first reads how much CPU time the calling
+    /// thread has used.
     const fn first_check(self) -> u64 {
         self.ticks / 2
     }
@@ -304,8 +308,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // The plugin has used up its time if its thread ran for at least half of the check interval. Requiring the
-        // whole interval would be too strict: timer ticks are coarse, and arrive late under load.
+        // The deadline checks are `rest` ticks apart. Interrupt the plugin if it has used half that much CPU time since
+        // the first check. Requiring the full time would be too strict: timer ticks are coarse, and arrive late under
+        // load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
@@ -320,7 +325,8 @@ pub(crate) fn shorten(text: String) -> String {
     text.chars().take(REASON_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// Checks that a plugin's output buffer splits into exactly `rows` values at the end offsets `ends`.
+/// Checks that a plugin's output buffer `values` holds exactly `rows` values. `ends` lists the offset at which each
+/// value ends.
 pub(crate) fn check_shape(values: &[u8], ends: &[u32], rows: usize) -> Result<(), String> {
     if ends.len() != rows {
         return Err(format!("it gave {} rows for {rows}", ends.len()));

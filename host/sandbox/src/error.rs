@@ -19,7 +19,7 @@ pub enum SandboxError {
     /// The component's file can't be read.
     #[error("the component {component} can't be read: {reason}")]
     Unreadable {
-        /// The path of the file.
+        /// The path of the plugin's file.
         component: String,
         /// The error from the OS.
         reason: String,
@@ -27,7 +27,7 @@ pub enum SandboxError {
     /// The component exceeds the size limit.
     #[error("the component {component} has {bytes} bytes, and {bytes_max} are allowed: strip it, or raise the limit")]
     TooLarge {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
         bytes: u64,
         bytes_max: usize,
@@ -35,9 +35,9 @@ pub enum SandboxError {
     /// The bytes are not a valid component.
     #[error("{component} is no valid WebAssembly component: {reason}")]
     Malformed {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
-        /// The error from the validator.
+        /// Why the WebAssembly validator rejected the plugin.
         reason: String,
     },
     /// The component imports something from the host, which plugins may not do.
@@ -46,7 +46,7 @@ pub enum SandboxError {
          numbers, no files. To correct it, {fix}"
     )]
     Import {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
         /// The full name of the first forbidden import.
         import: String,
@@ -59,9 +59,9 @@ pub enum SandboxError {
          SDK of this release (`mks plugin new` has it), or install a release that supports it"
     )]
     OtherVersion {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
-        /// The interface and version that this node supports.
+        /// The WIT interface that this node supports, including the interface's version.
         expected: &'static str,
         /// The interface and version that the component exports.
         found: String,
@@ -69,25 +69,25 @@ pub enum SandboxError {
     /// The component is valid, but is not the required kind of plugin.
     #[error("the component {component} is of another kind: it must export {expected}, and exports {found}")]
     WrongWorld {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
         /// The WIT interface that the component must export.
         expected: &'static str,
-        /// What the component exports instead. Either lists the exported interfaces, or describes how their types
+        /// Describes the plugin's actual exports. The text lists the exported interfaces, or explains how their types
         /// differ from the required types.
         found: String,
     },
     /// The plugin trapped, timed out, ran out of memory, or returned an invalid description.
     #[error("the component {component} failed: {reason}")]
     Failed {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
         reason: String,
     },
     /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
     #[error("this node has no capacity to run the component {component} now: {reason}. Nothing was changed; try again")]
     NoSpace {
-        /// The component's name or path.
+        /// The plugin's name or file path.
         component: String,
         reason: String,
     },
@@ -118,7 +118,7 @@ pub enum SandboxError {
         adapter: String,
         option: String,
         value: String,
-        /// A description of the valid values.
+        /// Describes which values the storage adapter accepts for this option.
         expected: String,
     },
     /// The adapter rejected its config for a reason that has no variant of its own.
@@ -131,7 +131,7 @@ pub enum SandboxError {
     )]
     Interception {
         adapter: String,
-        /// The data that the adapter requested: values, or keys and values.
+        /// What the storage adapter wants to intercept: values only, or keys and values.
         sees: &'static str,
         /// The WIT interface that the adapter must export to intercept values.
         expected: &'static str,

@@ -26,11 +26,11 @@ const WINDOW: Duration = Duration::from_secs(60);
 const SLOW_MAX: Duration = Duration::from_millis(250);
 /// The sliding window in which the CPU time of slow calls is added up.
 const SECOND: Duration = Duration::from_secs(1);
-/// The CPU time from which a plugin call can count as slow. The circuit breaker ignores faster calls, whose total time
-/// only reflects the write rate.
+/// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high write rate
+/// and not a slow plugin, so the circuit breaker ignores them.
 const SLOW: Duration = Duration::from_millis(1);
-/// Larger batches may take longer before a resolver call counts as slow. The allowed CPU time is [`SLOW`] per this many
-/// conflicts.
+/// The threshold for a slow resolver call grows with the size of the batch: [`SLOW`] of CPU time for every
+/// `CONFLICTS_PER_SLOW` conflicts.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
@@ -45,9 +45,9 @@ pub(crate) struct Faults {
 /// The keys and the client connection that a failed call is attributed to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Blame<'a> {
-    /// The hashes of the keys in the call. Empty if the keys are unknown.
+    /// The hashes of the record keys that the failed plugin call handled. Empty if those keys are unknown.
     pub(crate) keys: &'a [u64],
-    /// The client connection that caused the call, if any.
+    /// The id of the client connection whose operation caused the failed plugin call. `None` for resolver calls.
     pub(crate) connection: Option<u64>,
 }
 
@@ -56,7 +56,7 @@ struct Recent {
     /// The time of each recent plugin failure, and the hashes of the keys in the failed call. No key appears in two
     /// entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
-    /// The connections with failed calls, and the time of each connection's latest failure.
+    /// The client connections whose operations made the plugin fail, each with the time of its latest failure.
     connections: BTreeMap<u64, Instant>,
     /// The end time and the CPU time of each recent slow call.
     slow: VecDeque<(Instant, Duration)>,

@@ -164,8 +164,8 @@ impl Loader {
 
     fn cached(&self, hash: &blake3::Hash) -> Option<Component> {
         let file = self.cache.find(hash)?;
-        // SAFETY: this sandbox wrote the file, in the node's own directory. The file still matches the hash that was
-        // recorded then.
+        // SAFETY: the file holds native code that this sandbox compiled and wrote to the node's own directory. The
+        // cache has just verified the file against the hash that was recorded when the file was written.
         #[allow(unsafe_code)]
         let component = unsafe { Component::deserialize_file(self.engine.inner(), &file) };
         match component {
@@ -226,7 +226,8 @@ impl Loader {
         Ok(())
     }
 
-    /// The name of the first item in an interface that is not a plain type.
+    /// Returns the name of an interface's first export that is not a type, such as a function. `None` if the interface
+    /// has only types.
     fn first_non_type(&self, instance: &ComponentInstance) -> Option<String> {
         let mut exports = instance.exports(self.engine.inner());
         exports.find(|(_, item)| !matches!(item.ty, ComponentItem::Type(_))).map(|(name, _)| name.to_owned())

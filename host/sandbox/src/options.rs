@@ -19,13 +19,13 @@ pub struct SandboxOptions {
     pub engine_deadline_ms: u64,
     /// The deadline for one call of a data type, in milliseconds. Calls with large states get more time.
     pub data_type_deadline_ms: u64,
-    /// The size limit for the input and result of a CRDT operation, in bytes. The resulting state is checked only if it
-    /// has grown.
+    /// The size limit, in bytes, for a CRDT operation or query that a client sends. The limit also applies to a CRDT
+    /// state that an operation has made larger.
     pub state_bytes_max: usize,
     /// The memory limit of a data type's plugin instance, in bytes. Must be a multiple of 64 KiB.
     ///
-    /// An operation that makes a value larger has the lower limit `instance_bytes_max`. The difference leaves enough
-    /// memory to merge diverged replicas of the value.
+    /// An operation that makes a CRDT value larger may use only `instance_bytes_max` of this memory. The remainder
+    /// ensures that diverged copies of the value can still be merged.
     pub data_type_bytes_max: usize,
     /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,

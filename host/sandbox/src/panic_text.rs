@@ -28,8 +28,8 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // Ignore a start marker that no message follows. The SDK's own constants for the markers are also in the
-            // plugin's memory, and look like an empty message.
+            // Skip an empty panic message. The plugin's memory also holds the SDK's constants for the start and end
+            // markers, and those constants look like an empty message.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }

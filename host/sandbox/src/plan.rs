@@ -51,7 +51,7 @@ pub enum Compression {
 /// The operator's configuration of a storage adapter.
 #[derive(Clone, Default)]
 pub struct AdapterConfig {
-    /// The options, as name-value pairs.
+    /// The options that the operator has set for the adapter, as (name, value).
     pub options: Vec<(String, String)>,
     /// The contents of the secret files, by their names in the config. Only the adapter receives them; they are never
     /// logged.

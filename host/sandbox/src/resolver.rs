@@ -16,7 +16,7 @@ use std::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::{HasSelf, InstancePre, Linker};
 
-/// The interface that makes a component a resolver.
+/// The WIT interface that every resolver plugin must export.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve@0.1.1");
 /// The interface of resolvers that inspect values.
 const SETTLE: Interface = Interface("my-key-store:resolver/settle@0.1.1");
@@ -45,7 +45,7 @@ pub enum Outcome {
     Keep(u32),
     /// Keep the versions at these indexes. The list is ascending and not empty.
     KeepSome(Vec<u32>),
-    /// Keep all versions.
+    /// Keep all versions of the key as siblings.
     KeepAll,
     /// Replace all versions with this merged value, which is stored under the union of their dots.
     Merged(Vec<u8>),
@@ -55,7 +55,8 @@ pub enum Outcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Answer {
     Verdict(Verdict),
-    /// The resolver needs the values. Only resolvers that inspect values may return this result.
+    /// The metadata is not enough: the resolver needs the conflicting values to decide. Only a resolver that implements
+    /// resolution by value may return this answer.
     AskByValue,
 }
 
@@ -68,8 +69,8 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// A resolver that reads values gets one extra millisecond for this many bytes of values. For comparison, a JSON merge
-/// in JavaScript needs a third of the time that a read allows. A write allows less time, because the resolver then
+/// A resolver's deadline grows by one millisecond for this many bytes of conflicting values. A JSON merge in JavaScript
+/// needs a third of the allowance at read time. The allowance at write time is smaller, because the resolver then
 /// blocks the only writer thread.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
@@ -229,7 +230,8 @@ impl Resolver {
         verdicts
     }
 
-    /// Resolves a batch by metadata, bypassing the call counters and the circuit breaker.
+    /// Resolves a batch of conflicts from the metadata of their versions. Bypasses the call counters and the circuit
+    /// breaker.
     pub(crate) fn dry_run(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
             Answer::Verdict(verdict) => verdict,
@@ -280,8 +282,9 @@ impl Resolver {
         }
     }
 
-    /// Runs `call` and records its CPU time with the circuit breaker. Built-in resolvers are exempt. Read-time
-    /// resolvers are exempt too, because they do not block the writer thread.
+    /// Runs a resolver call, and reports its CPU time to the circuit breaker that suspends slow plugins. The time is
+    /// not reported for built-in resolvers. Nor is it reported for read-time resolvers, which do not block the writer
+    /// thread.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.timed(conflicts, call) }
     }
@@ -382,7 +385,7 @@ impl Resolver {
 
     fn put_back(&self, instance: Instance) {
         if let Some(warm) = &self.warm {
-            // If the pool is full, the instance is dropped.
+            // If the pool of idle plugin instances is full, drop this instance instead of keeping it for reuse.
             drop(warm.push(instance));
         }
     }

@@ -23,7 +23,8 @@ const PRIORITY_BYTES: usize = 5;
 /// The name of the `:authority` header, and its index in the HPACK static table (RFC 7541, appendix A).
 const NAME: &[u8] = b":authority";
 const NAME_INDEX: usize = 1;
-/// Limits the length of an HPACK integer. The HTTP/2 library rejects longer integers too.
+/// Limits the length of a multi-byte HPACK integer, as a bit position. The HTTP/2 library also rejects integers that
+/// exceed this limit.
 const SHIFT_MAX: u32 = 21;
 
 /// Parses one client's HTTP/2 frames, and rewrites each `:authority` header that lists several addresses.
@@ -38,13 +39,15 @@ pub(super) struct Authorities {
     before: usize,
     /// The bytes of the frame's HPACK header block that remain to be parsed.
     headers: usize,
-    /// The remaining bytes to skip: padding, the preface, or a payload without headers.
+    /// The number of bytes that the parser has yet to skip: frame padding, the HTTP/2 connection preface, or a frame
+    /// payload without headers.
     rest: usize,
     block: Block,
 }
 
 impl Authorities {
-    /// Creates the parser for a connection whose first `preface` bytes are not frames.
+    /// Creates the parser for an HTTP/2 connection. `preface` is the length of the connection preface, which the parser
+    /// skips.
     pub(super) fn new(preface: usize) -> Self {
         Self {
             head: [0; HEAD_BYTES],
@@ -57,7 +60,8 @@ impl Authorities {
         }
     }
 
-    /// Processes the next bytes of the connection in place. They may be split at any position.
+    /// Parses the next bytes from the client, and rewrites address lists in `:authority` headers in place. `data` need
+    /// not end at a frame boundary.
     pub(super) fn pass(&mut self, mut data: &mut [u8]) {
         while !data.is_empty() {
             if self.padded {
@@ -108,7 +112,7 @@ fn take<'a>(data: &mut &'a mut [u8], bytes: usize) -> &'a mut [u8] {
     part
 }
 
-/// What the next byte of a header block is part of (RFC 7541, section 6).
+/// The element of the HPACK encoding that the parser expects next (RFC 7541, section 6).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Part {
     /// The first byte of an HPACK header field.
@@ -131,10 +135,11 @@ enum Part {
 #[derive(Debug, Default)]
 struct Block {
     part: Part,
-    /// The integer being decoded, or the remaining length of the current string.
+    /// The HPACK integer that is being decoded. Inside a string literal, this is the number of bytes left in the
+    /// string.
     number: usize,
-    /// The progress in decoding a multi-byte HPACK integer, or zero between integers. Each further byte adds seven bits
-    /// to the integer, at bit position `shift - 1`.
+    /// One more than the bit position at which the next seven bits of a multi-byte HPACK integer go. Zero if no such
+    /// integer is being decoded.
     shift: u32,
     huffman: bool,
     /// Whether the header being parsed is `:authority`. For a partly read header name, this is true if the bytes so far
@@ -208,7 +213,7 @@ impl Block {
         }
     }
 
-    /// Advances the HPACK parser after it has decoded a whole integer.
+    /// Moves the HPACK parser to its next state, once an integer (a table index or a length) is fully decoded.
     fn integer(&mut self) {
         self.part = match self.part {
             Part::NameIndex if self.number == 0 => Part::NameLength,

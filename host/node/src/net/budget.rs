@@ -16,8 +16,8 @@ use tokio::time::{Sleep, sleep};
 /// Requests and responses up to this size may exceed the memory budget, until usage reaches twice the budget. Small
 /// requests therefore still succeed while large requests are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// Detects that this node, and not the client, delayed an incoming message. If the node notices the message's timeout
-/// more than this much too late, the timeout restarts.
+/// The longest normal delay between the expiry of a message's receive timeout and this node noticing the expiry. A
+/// longer delay means that this node was stalled, so the client gets a new timeout.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received
@@ -29,7 +29,7 @@ pub struct BufferBudget {
     bytes: AtomicUsize,
     /// The response bytes that clients have not read yet, for each memory pool ([`super::Pool`]).
     pub(super) unread: [AtomicUsize; 2],
-    /// Scans and watches that wait for memory queue on this lock, first come, first served.
+    /// This lock orders the scans and watches that are waiting for memory: first come, first served.
     pub(super) waiters: Mutex<()>,
     /// Wakes the first waiting scan or watch when memory is released.
     pub(super) freed: Notify,
@@ -63,7 +63,7 @@ impl Share {
         Self { budget, bytes: 0 }
     }
 
-    /// Accounts for `bytes` more bytes of the request.
+    /// Charges `bytes` more bytes of an incoming request to the memory budget.
     ///
     /// # Errors
     /// [`Reason::Busy`] if all requests together exceed the budget.
@@ -163,7 +163,8 @@ struct MessageTimer {
 }
 
 impl MessageTimer {
-    /// Resolves to the error for the client when the timeout expires.
+    /// Polls the timeout for a partly received message. Once the timeout has expired, returns the error to send to the
+    /// client.
     fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<tonic::Status> {
         let Some(timeout) = self.timeout else { return Poll::Pending };
         loop {
@@ -188,7 +189,7 @@ impl MessageTimer {
 /// Tracks the position in gRPC's message framing: a flag byte, a four-byte length, and the message.
 #[derive(Debug, Default)]
 struct Framing {
-    /// The number of bytes of the five-byte prefix received so far.
+    /// How many bytes of the current gRPC message's five-byte prefix have arrived.
     head: usize,
     /// The bytes of the current gRPC message that have not arrived yet.
     left: usize,

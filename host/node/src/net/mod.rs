@@ -64,7 +64,7 @@ const LINGER_MAX: Duration = Duration::from_secs(30);
 pub struct Stopping(watch::Receiver<bool>);
 
 impl Stopping {
-    /// Wraps a channel whose value becomes `true` when the node stops.
+    /// Creates the shutdown signal from a channel whose value becomes `true` when the node stops.
     #[must_use]
     pub const fn new(receiver: watch::Receiver<bool>) -> Self {
         Self(receiver)
@@ -72,7 +72,7 @@ impl Stopping {
 
     /// Completes when the node stops, or immediately if it is already stopping.
     pub async fn wait(mut self) {
-        // An error means that the sender was dropped, which also counts as a shutdown.
+        // The wait fails if the channel's sender was dropped. Treat that as a shutdown too.
         drop(self.0.wait_for(|stopping| *stopping).await);
     }
 }
@@ -113,7 +113,7 @@ pub async fn accept<F, Fut>(
                 continue;
             }
         };
-        // Setting the option fails only if the connection is already closed.
+        // Setting `TCP_NODELAY` fails only if the connection is already closed.
         if stream.set_nodelay(true).is_err() {
             continue;
         }
@@ -182,7 +182,7 @@ pub(crate) async fn linger(mut stream: Stream) {
     }
     let mut dropped = vec![0; 64 << 10];
     let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
-    // Ignore a timeout, because the connection is closed in any case.
+    // Whether the client stops sending or the time runs out, the connection is closed next. So the result is ignored.
     drop(timeout(LINGER_MAX, read).await);
 }
 

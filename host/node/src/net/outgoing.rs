@@ -76,7 +76,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
     }
 }
 
-/// Bytes that keep a guard alive until they are dropped.
+/// A chunk of a response, paired with a guard. Dropping the chunk drops the guard.
 struct Tracked<G> {
     data: Bytes,
     _until_dropped: G,

@@ -34,7 +34,7 @@ impl Refused {
     }
 }
 
-/// The body of a call, with oversized messages removed.
+/// A gRPC request body that filters out the messages above the size limit.
 #[derive(Debug)]
 pub(super) struct Bounded<B> {
     body: B,
@@ -49,7 +49,7 @@ pub(super) struct Bounded<B> {
     left: usize,
     /// Set while an oversized message is being discarded.
     dropped: Option<Dropped>,
-    /// Accepted data that the service has not polled yet.
+    /// Parts of the request body that passed the size check, and that the gRPC service has not read yet.
     passed: VecDeque<Bytes>,
 }
 
@@ -75,8 +75,8 @@ impl<B> Bounded<B> {
 
     /// Processes the next bytes of the request body. An incomplete message prefix is buffered until it is complete.
     fn take(&mut self, data: &Bytes) -> Result<(), Status> {
-        // Both variables are offsets into `data`. Bytes before `passed` have been forwarded or discarded. Bytes before
-        // `at` have been parsed.
+        // `passed` and `at` are offsets into `data`. Bytes before `passed` have been forwarded to the gRPC service or
+        // discarded. Bytes before `at` have been parsed.
         let (mut passed, mut at) = (0, 0);
         while at < data.len() {
             if self.left > 0 {
@@ -126,7 +126,7 @@ impl<B> Bounded<B> {
         Ok(())
     }
 
-    /// Forwards `data[from..to]` to the gRPC service. Forwards nothing if `to` is `None`.
+    /// Queues `data[from..to]` for the gRPC service to read. Does nothing if `to` is `None`.
     fn pass(&mut self, data: &Bytes, from: usize, to: Option<usize>) {
         if let Some(to) = to.filter(|to| *to > from) {
             self.passed.push_back(data.slice(from..to));
@@ -185,12 +185,12 @@ struct Unreadable;
 struct Operations {
     ids: Vec<u64>,
     next: Next,
-    /// The varint that is being read. `bits` of its bits have arrived.
+    /// The partial value of the protobuf varint that is being decoded. The field `bits` counts the bits decoded so far.
     number: u64,
     bits: u32,
     /// The number of bytes to skip before the next protobuf varint.
     skip: u64,
-    /// The id and the remaining length of the operation that is being read.
+    /// The `SessionOperation` that is being parsed, as (operation id, bytes left to parse).
     open: Option<(u64, u64)>,
 }
 
@@ -204,7 +204,7 @@ enum Next {
     Operation,
     /// The next varint is the length of a field that the parser skips.
     Length,
-    /// The next varint is the id of an operation.
+    /// The next protobuf varint is the `id` field of a `SessionOperation`.
     Id,
     /// The next varint is the value of a field that the parser skips.
     Number,

@@ -34,8 +34,8 @@ const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A connection is closed if the HTTP/2 preface has not arrived within this time.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time that a client has to make its first call on a new connection. The node then closes the connection
-/// gracefully. Clients that connected early are unharmed, because their libraries reconnect.
+/// The time that a client has to make its first call on a new connection. If no call arrives, the node closes the
+/// connection gracefully. A client that needs the connection later is unharmed, because its gRPC library reconnects.
 const CLIENT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a peer connection may stay open before its first call. Nodes connect only when they have a call to make.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +62,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The lower bound of the timeout for admin requests. It applies even if clients are limited to shorter deadlines.
+/// The server lets a call run for at least this long. Admin requests need this time even if the configured maximum for
+/// client deadlines is shorter.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
 /// The server's timeout for a call is the longest allowed client deadline plus this margin. The margin covers slow
 /// uploads and sending the response.
@@ -81,7 +82,8 @@ pub struct CallLimits {
 }
 
 impl CallLimits {
-    /// Derives call limits that admit every request that `limits` allows.
+    /// Derives the size limit and the timeout of gRPC calls from the node's configured `limits`, so that every valid
+    /// request fits.
     #[must_use]
     pub fn new(limits: &Limits) -> Self {
         let one = limits.value_bytes_max + 2 * limits.key_bytes_max;
@@ -95,8 +97,11 @@ impl CallLimits {
 
 /// Serves the gRPC `routes` until `stopping` fires. Open calls then get a limited time to finish.
 ///
-/// Traffic that is not gRPC is rejected and counted under `surface`. The services in `routes` have their own message
-/// size limits: set each to [`CallLimits::message_bytes_max`]. Partly received requests are charged to `budget`.
+/// Traffic that is not gRPC is rejected, and counted in the metrics of the port `surface`. Partly received requests are
+/// charged to the memory budget `budget`.
+///
+/// The services in `routes` have their own message size limits. The caller must set each to
+/// [`CallLimits::message_bytes_max`].
 pub async fn serve_routes(
     listener: TcpListener,
     routes: Routes,
@@ -120,7 +125,7 @@ pub async fn serve_routes(
     net::accept(listener, surface, metrics, stopping, move |stream, _| server.clone().connection(stream)).await;
 }
 
-/// How long a port waits for a connected client or peer.
+/// The timeouts after which the server stops waiting for data from a connected client or peer.
 #[derive(Clone, Copy)]
 struct Timeouts {
     /// The time that a new connection has to make its first call. This limit keeps idle connections from filling all
@@ -199,7 +204,7 @@ impl Server {
                     // The connection was being closed as idle, but a call arrived just in time. Keep serving the
                     // connection.
                     Err(_) if served_connection.is_used() => connection.await,
-                    // The client ignored the graceful shutdown.
+                    // The client did not close its idle connection when asked to, so drop the connection.
                     Err(_) => return,
                 }
             }
@@ -240,7 +245,7 @@ impl Server {
     }
 }
 
-/// The state of one connection.
+/// The gRPC server's state for one accepted connection.
 struct ServedConnection {
     server: Server,
     connection: Arc<Connection>,
@@ -287,7 +292,7 @@ impl ServedConnection {
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
     }
 
-    /// Completes when the timeout for the first call expires and the connection is unused.
+    /// Completes if the connection is still unused when the time allowed for its first call has passed.
     async fn idle(self: &Arc<Self>) {
         loop {
             tokio::time::sleep(self.server.timeouts.call).await;
@@ -367,8 +372,8 @@ mod tests {
     use tokio::time::timeout;
     use tonic::service::interceptor::InterceptedService;
 
-    /// Connects a test client, and serves it until the node closes the connection. The client makes one call if `calls`
-    /// is true.
+    /// Connects a test client to a gRPC server, and runs until the server closes the connection. If `calls` is true,
+    /// the client makes one health check call.
     async fn serve_one(routes: Routes, calls: bool) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -384,7 +389,7 @@ mod tests {
             if calls {
                 assert_eq!(sender.send_request(check).await.unwrap().status(), StatusCode::OK);
             }
-            // The client answers pings until the node closes the connection.
+            // Keep the test client running, so that it answers HTTP/2 pings until the server closes the connection.
             drop(connection.await);
             drop(sender);
         };
@@ -447,7 +452,7 @@ mod tests {
         let settings = frame(4, 0, 0, &[]);
         let bytes = [&settings[..], &frames.concat()].concat();
         let mut authorities = Authorities::new(PREFACE.len());
-        // The client stays connected, and sends nothing else.
+        // After the prepared frames, the simulated client stays connected but sends nothing.
         let (silence, _client) = tokio::io::duplex(1);
         let io = tokio::io::join((&bytes[..]).chain(silence), tokio::io::sink());
         let io = TokioIo::new(Rewound::new(PREFACE, io, move |bytes: &mut [u8]| authorities.pass(bytes)));

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 /// Limits one connection to `1 / PARTS` of the memory for unread responses, so that a slow client can't starve other
 /// clients.
 const PARTS: usize = 4;
-/// The memory that a scan or watch reserves before it knows the size of its next page of results. It equals the default
-/// size limit of a value.
+/// The memory that a scan or watch reserves for its next page of results, before the page's size is known. This amount
+/// equals the default size limit of a stored value.
 const PAGE_BYTES: usize = 4 << 20;
 /// A connection counts as stalled if a chunk of a response has waited this long to be written to the socket.
 const STALL: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub(crate) enum Pool {
 #[derive(Debug)]
 pub struct Unread {
     budget: Arc<BufferBudget>,
-    /// The unread bytes per [`Pool`].
+    /// The response bytes that this connection's client has not read yet, for each memory pool ([`Pool`]).
     bytes: [AtomicUsize; 2],
     /// The response chunks that the HTTP library holds but has not written yet, each with the time of its handover.
     unwritten: Mutex<BTreeMap<u64, Instant>>,
@@ -170,7 +170,8 @@ impl Reservation {
 
     /// Changes the size of the reservation, even if that exceeds the budget.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        // Fast path: most responses have no values, and must not touch the shared counters.
+        // Fast path for an unchanged size. Most responses carry no values, and should not pay for updating the shared
+        // atomic counters.
         if bytes == self.bytes {
             return;
         }
@@ -184,7 +185,8 @@ impl Reservation {
         self.bytes = bytes;
     }
 
-    /// Fails if, with this reservation, the connection or the whole pool exceeds its limit.
+    /// Checks the memory limits for unread responses, counting this reservation. Fails if this connection or the whole
+    /// memory pool is over its limit.
     fn check(&self) -> Result<(), Fault> {
         let (budget, (own, all)) = (&self.unread.budget, self.unread.used(self.pool));
         let small = self.bytes <= SMALL_BYTES;
@@ -193,8 +195,8 @@ impl Reservation {
         let (who, held, limit) = if all > pool_max {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
-            // This connection is over its memory limit. A single large response is exempt, so this client also has
-            // earlier unread responses.
+            // This connection is over its memory limit. One large response alone may exceed the limit, so this branch
+            // is reached only if the client also has earlier unread responses.
             ("this client has", own, part)
         } else {
             return Ok(());

@@ -15,7 +15,8 @@ pub struct NodeClock {
 }
 
 impl NodeClock {
-    /// Starts the monotonic clock at zero. `offset_ms` is added to the wall clock; only tests of clock skew set it.
+    /// Creates the node's clock, with the monotonic time starting at zero. `offset_ms` is added to every wall clock
+    /// reading. It is nonzero only in tests of clock skew.
     #[must_use]
     pub fn new(offset_ms: i64) -> Arc<Self> {
         Arc::new(Self { began: Instant::now(), offset_ms, latest: AtomicU64::new(0) })
@@ -39,7 +40,8 @@ impl NodeClock {
         self.latest.store(latest.0, Ordering::Relaxed);
     }
 
-    /// Returns two times for a frame to a peer: the hybrid logical clock (at least the wall time), and the wall time.
+    /// Returns the clock readings that a frame to a peer carries: the hybrid logical clock and the wall clock. The
+    /// hybrid reading is never behind the wall clock.
     #[must_use]
     pub fn frame(&self) -> Clocks {
         let wall_ms = self.now().wall_ms;

@@ -1,7 +1,8 @@
-//! Divides a node's memory limit (`node.memory_bytes_max`, or the limit of its container) among its parts.
+//! Divides a node's memory limit among the storage engine, the queues and the metadata cache. The limit is
+//! `node.memory_bytes_max`, or comes from the node's container.
 //!
-//! The limit sizes the engine and the queues that grow with the load. The metadata cache gets the rest, and shrinks
-//! when the process nears the limit.
+//! The storage engine and the queues that grow with the load each get a bounded share. The metadata cache gets the
+//! rest, and shrinks when the process nears the limit.
 
 mod machine;
 
@@ -21,8 +22,8 @@ const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
 /// peer's outgoing messages.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
-/// The number of maximum-size batch requests that must fit into the buffer for incoming requests. This minimum applies
-/// only to nodes without a memory limit.
+/// On a node without a memory limit, the buffer for incoming requests holds at least this number of maximum-size batch
+/// requests.
 const INTAKE_BATCHES: usize = 4;
 
 /// The memory that each component of a node may use, in bytes.
@@ -57,14 +58,14 @@ impl Budget {
         }
     }
 
-    /// Fits this memory budget into `limit`, for a node with `engines` storage engines. Every share stays equal or
-    /// shrinks, except that the metadata cache may grow.
+    /// Fits this memory budget into `limit` bytes, for a node with `engines` storage engines. Only the metadata cache's
+    /// share can grow as a result.
     ///
-    /// The memory that an idle node needs is set aside first. The engines get at most two fifths of the rest, and each
-    /// large queue at most a sixteenth.
+    /// The memory that an idle node needs is set aside first. Of the remainder, the engines get at most two fifths.
+    /// Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
     ///
-    /// The metadata cache gets all memory that the engines leave, because the queues are seldom all full. The cache
-    /// shrinks when memory runs short.
+    /// The metadata cache gets all of the remainder that the engines leave. Its share thus overlaps with the shares of
+    /// the queues, which are seldom all full. The cache shrinks when memory runs short.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);

@@ -17,7 +17,7 @@ pub(crate) fn lower() {
     let _ = unsafe { libc::nice(NICE) };
 }
 
-/// Does nothing: on other systems, the priority applies to the whole process.
+/// Does nothing. Outside Linux, `nice` would lower the priority of the whole process, not just of the calling thread.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const fn step_back() {}
 

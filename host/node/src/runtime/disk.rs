@@ -37,10 +37,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use writer::write_jobs;
 
-/// The job queues of the disk threads. The queues are unbounded: the logic limits its jobs to `disk_jobs_max`.
+/// The job queues of the disk threads. The queues need no bound, because the node's state machine limits its
+/// outstanding jobs to `disk_jobs_max`.
 ///
-/// Writes and point reads are buffered until [`Disk::dispatch`], because waking a thread for each job costs more than
-/// the job.
+/// Writes and single-key reads are buffered until [`Disk::dispatch`]. Waking a thread for each job would cost more than
+/// running the job.
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct Disk {
     meta_cache: Arc<dyn MetaCache>,

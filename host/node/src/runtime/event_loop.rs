@@ -29,9 +29,10 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
 
-/// The most events that one iteration handles, so that no source of input starves another.
+/// The most events from the disk threads and the peer streams that one iteration of the event loop handles. The limit
+/// keeps these events from starving other input.
 const EVENT_BATCH_MAX: usize = 64;
-/// The most client requests that one iteration handles.
+/// The most client requests that one iteration of the event loop handles.
 const CALL_BATCH_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
@@ -62,7 +63,7 @@ pub enum ExitReason {
 /// The event loop's dependencies: the node's state machine, its sources of input, and the receivers of its effects.
 #[expect(missing_debug_implementations, reason = "made of trait objects and queues")]
 pub struct EventLoopParts {
-    /// The state machine that makes all decisions.
+    /// The node's state machine, which decides how to handle each request, peer message and disk result.
     pub node: Node,
     pub me: NodeId,
     /// Calls the resolver plugins, for conflicts that a read finds.
@@ -70,9 +71,10 @@ pub struct EventLoopParts {
     pub disk: Disk,
     /// The digests of the stored records. The event loop updates their list of keyspaces.
     pub digests: Arc<SharedDigests>,
-    /// Runs candidate plugins on trial. The event loop passes it each new cluster state.
+    /// Runs the candidate plugins that operators are trying out. The event loop updates the list of candidates from
+    /// each new cluster state.
     pub shadows: Arc<Shadows>,
-    /// What the outgoing streams to all peers share, including the node's clock.
+    /// The dependencies that all outgoing peer streams share. The event loop reads the node's clock from here too.
     pub links: LinkParts,
     pub metrics: Arc<Metrics>,
     /// Creates the spans of traced requests. `None` if tracing is off.
@@ -83,7 +85,7 @@ pub struct EventLoopParts {
     pub operators: mpsc::Receiver<OperatorCall>,
     /// Events from the disk threads and the peer streams.
     pub events: mpsc::Receiver<Event>,
-    /// Each new cluster state from the epoch log.
+    /// Receives each new cluster state from the epoch log.
     pub states: watch::Receiver<Arc<State>>,
     /// Carries the entries that the node's state machine proposes to the epoch log.
     pub proposals: mpsc::Sender<Entry>,
@@ -122,12 +124,13 @@ struct EventLoop {
     /// The peers that disagree with this node about the ring of an epoch. The value is the last epoch for which this
     /// node logged the disagreement.
     forked: BTreeMap<NodeId, Epoch>,
-    /// The node's statistics at the last metrics update. The next update adds the difference to the counters.
+    /// The node's statistics as of the last metrics update. The next update increments each metric by the change since
+    /// then.
     last_stats: Stats,
     last_sync_stats: SyncStats,
     last_scrub_stats: ScrubStats,
     change: Option<ChangeView>,
-    /// Set when the loop must exit after the current iteration.
+    /// Why the event loop must exit after the current iteration. `None` while the loop should keep running.
     exit: Option<ExitReason>,
     traced: Option<Steps>,
 }
@@ -252,21 +255,21 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request, and replies with the baseline statistics for tracking progress.
-    /// The field `demanded` already includes the partition comparisons of this request. All other fields predate the
-    /// request.
+    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, as a
+    /// baseline for tracking progress. Only the count of pending comparisons (`demanded`) is read after the start, so
+    /// it includes this request.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
         let demanded = self.parts.node.sync_stats().demanded;
         self.publish();
-        // The repair continues even if the operator has disconnected.
+        // Ignore a failure to reply: anti-entropy continues even if the operator who started it has disconnected.
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request, and replies with the baseline statistics for tracking progress. The
-    /// field `demanded` already includes the partitions that this request will check. All other fields predate the
-    /// request.
+    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, as a baseline
+    /// for tracking progress. Only the count of pending partitions (`demanded`) is read after the start, so it includes
+    /// this request.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -279,8 +282,8 @@ impl EventLoop {
         self.step_traced(input, None);
     }
 
-    /// Passes one input to the node's state machine and executes the resulting effects. Then does the same with the
-    /// result of each read that hit the metadata cache.
+    /// Passes one input to the node's state machine and executes the resulting effects. If the metadata cache answers a
+    /// requested read at once, that answer becomes the next input.
     fn step_traced(&mut self, input: Input, mut trace: Option<Parent>) {
         let mut effects = std::mem::take(&mut self.effects);
         let mut next = Some(input);
@@ -362,8 +365,8 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // Exit if this node is fenced but still a member. A removed node is stopped by the epoch log instead, which
-        // reports the exact reason.
+        // Exit if the cluster has admitted a newer process with this node's id. A node that was removed from the
+        // cluster does not exit here. The epoch log stops that node, and reports the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }

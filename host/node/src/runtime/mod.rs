@@ -1,4 +1,4 @@
-//! Runs the logic: the event loop, the streams to peers, and the disk threads.
+//! Drives the node's state machine (`mks-logic`) with the event loop, the streams to peers, and the disk threads.
 
 pub mod event;
 pub mod peer;

@@ -78,7 +78,7 @@ struct Record {
     /// How many repetitions of this audit event the rate limit suppressed before this line.
     #[serde(skip_serializing_if = "Option::is_none")]
     suppressed: Option<u32>,
-    /// The number of lines of any kind that were lost before this line.
+    /// The number of audit log lines that were dropped before this line, whatever their event type.
     #[serde(skip_serializing_if = "Option::is_none")]
     dropped: Option<u64>,
 }

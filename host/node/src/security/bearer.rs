@@ -130,8 +130,8 @@ impl Signer {
         let given = Hash::from_slice(&URL_SAFE_NO_PAD.decode(given).ok()?).ok()?;
         let (rest, expires_ms) = claims.rsplit_once('.')?;
         let (user, version) = rest.rsplit_once('.')?;
-        // Verify tokens of the user `root` with cluster id 0. The command-line tool signs these tokens itself, using
-        // only the cluster key.
+        // Tokens of the user `root` are signed with 0 instead of the real cluster id. The command-line tool creates
+        // these tokens itself, and has only the cluster key.
         let (cluster, credential) = match user {
             ROOT => (0, Credential::Root),
             _ => (cluster, Credential::Login { user: user.to_owned(), version: version.parse().ok()? }),

@@ -68,7 +68,7 @@ impl Caller {
         }
     }
 
-    /// Counts a refusal, and adds it to the audit log.
+    /// Counts a refused request in the metrics, and records the refusal in the audit log.
     pub(super) fn refuse(&self, source: Source, fault: Fault) -> Fault {
         let counters = &self.security().counters;
         let counter = if fault.reason == Reason::RateLimited { &counters.rate_limited } else { &counters.refused };

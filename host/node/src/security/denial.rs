@@ -4,7 +4,8 @@ use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use mks_proto::moment;
 
-/// Why authentication failed. A denial becomes a [`Fault`] only if rights are enforced.
+/// Why a caller's authentication failed. The caller gets an error ([`Fault`]) for this only if access control is
+/// enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denial {
     #[error("authentication required: run `mks login`, send a token (MKS_TOKEN), or use a user's certificate")]

@@ -107,7 +107,7 @@ impl Security {
         self.states.get_or_init(|| states);
     }
 
-    /// The latest state that this node has applied.
+    /// Returns the latest cluster state that this node has applied from the epoch log.
     pub(crate) fn state(&self) -> Arc<State> {
         self.states.get().map_or_else(Arc::default, |states| Arc::clone(&states.borrow()))
     }

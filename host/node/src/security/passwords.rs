@@ -16,10 +16,11 @@ const HASHING_MAX: usize = 2;
 /// The limit on logins that wait for password hashing. The limit is high because many clients may log in at once.
 /// Logins with the same password need only one hash computation.
 const WAITING_MAX: usize = 4_096;
-/// After this number of wrong guesses, an address gets one attempt per second for that user. No account is ever locked.
+/// After this number of wrong passwords for one user from one IP address, that address gets one attempt per second for
+/// the user. No account is ever locked.
 const FAILURES_FREE: u32 = 10;
 const THROTTLE_MS: u64 = 1_000;
-/// The failure count resets after this long without a failure.
+/// The count of wrong passwords for a user and IP address resets after this long without another wrong password.
 const FAILURES_KEPT_MS: u64 = 60_000;
 /// HTTP Basic sends the password with each request, so a correct password is cached for this long.
 const REMEMBERED_MS: u64 = 300_000;
@@ -65,7 +66,8 @@ impl Passwords {
             return Err(Denial::Password);
         }
         let (source, pair) = ((self.digest(user, ""), from), self.digest(stored.unwrap_or_default(), password));
-        // Check the throttle first. Otherwise an attacker could test passwords against the cache at an unlimited rate.
+        // Apply the rate limit on password guesses before looking in the cache of correct passwords. Otherwise an
+        // attacker could test guesses against that cache at an unlimited rate.
         let is_remembered = || {
             self.check_throttle(&source, now_ms)?;
             if is_recent(&self.wrong, (source, pair), now_ms) {
@@ -82,7 +84,8 @@ impl Passwords {
         if is_remembered()? {
             return Ok(());
         }
-        // An attempt counts as failed until it has succeeded, so cancelled attempts are throttled too.
+        // Count the login as failed before hashing the password, and reset the count on success. A client then can't
+        // evade the rate limit on guesses by cancelling its logins.
         self.count_failure(source, now_ms);
         let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
         let (is_right, _permit) = compute(permit, move || matches(&password, stored.as_deref())).await?;
@@ -120,8 +123,8 @@ impl Passwords {
     }
 }
 
-/// Whether a password cache contains `key`. A hit renews the entry, so the password of an active client is not hashed
-/// again.
+/// Whether `key` was recently used in the password cache `passwords`. A hit extends the entry's lifetime, so that an
+/// active client's password need not be hashed again.
 fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
     let mut passwords = lock(passwords);
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));

@@ -105,7 +105,8 @@ impl<'a> Permit<'a> {
         self.mode == Mode::On
     }
 
-    /// Whether a response may include data that needs `right`. The check is not counted or audited.
+    /// Whether the caller may see response data that requires `right` on `keyspace`. A negative answer does not appear
+    /// in the metrics or the audit log.
     pub(crate) fn shows(&self, right: Right, keyspace: &str) -> bool {
         !self.enforces() || self.rights.is_ok_and(|rights| rights.allows(right, keyspace))
     }
@@ -146,7 +147,8 @@ impl<'a> Permit<'a> {
         Err(forming.unwrap_or(OpError::NotAdmitted).into())
     }
 
-    /// Checks a right according to the access mode. If `right` is `None`, a valid credential is enough.
+    /// Checks that the caller has `right`. The access control mode decides whether a missing right fails the request.
+    /// If `right` is `None`, a valid credential is enough.
     fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> Source) -> Result<(), Fault> {
         // Allow status requests before the node has joined the cluster, so that an operator can see why joining fails.
         if self.enforces() || !matches!(right, None | Some(Right::Observe)) {

@@ -73,7 +73,7 @@ impl Rates {
         spent.check(limits).map(|()| spent.add(cost))
     }
 
-    /// Deducts the bytes of a response, even if that overdraws the bucket.
+    /// Charges the bytes of a response to the user's rate limit, even if that overdraws the user's token bucket.
     pub(super) fn charge(&self, user: &str, bytes: usize) {
         if let Some(spent) = lock(&self.0).get_mut(user) {
             spent.add(Cost { operations: 0, bytes });

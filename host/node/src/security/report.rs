@@ -1,4 +1,5 @@
-//! What operators see of a node's security: warnings, metrics, and the findings of trial mode.
+//! Reports a node's security status to operators: warnings, metrics, and the requests that access control would have
+//! refused if it were enforced.
 
 use super::settings::setting_of;
 use super::{Security, lock};

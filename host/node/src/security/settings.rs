@@ -14,7 +14,7 @@ pub struct Settings {
     pub audit: Audit,
     /// The directory of the audit log, unless `audit.to` is set.
     pub data_dir: PathBuf,
-    /// Ports that other machines can reach.
+    /// This node's listening ports that are reachable from other machines.
     pub exposed: Vec<Port>,
 }
 
@@ -103,7 +103,7 @@ pub struct Audit {
     /// The audit log file is rotated at this size.
     #[serde(deserialize_with = "crate::format::size::setting")]
     pub file_bytes_max: u64,
-    /// The number of files that are kept, including the current one.
+    /// The number of audit log files that rotation keeps, including the current file.
     pub files_max: u32,
 }
 

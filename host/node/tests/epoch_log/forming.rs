@@ -203,7 +203,7 @@ async fn nodes_that_all_come_back_at_other_addresses_find_each_other() {
     assert!(state.members.iter().all(|(id, member)| member.addresses == at(&format!("moved{id}", id = id.0))));
 }
 
-/// The `join` addresses are unchanged, but each node has the former address of another node.
+/// Each node restarts at the former address of another node. The configured seed addresses (`join`) stay unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_whose_addresses_were_rotated_find_each_other() {
     let mut cluster = stopped().await;

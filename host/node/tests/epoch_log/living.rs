@@ -71,8 +71,8 @@ async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // The test proposes the `Left` entry on behalf of node 4. A real node proposes that entry itself, after delivering
-    // its hints.
+    // Record in the epoch log that node 4 has left. Outside tests, a leaving node proposes this entry itself, after
+    // delivering its hints.
     propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;
     assert_eq!(fence, Fence::Left(NodeId(4)), "also a node that owned nothing ends with Left");
@@ -90,8 +90,7 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
     cluster.kill(2).await;
     cluster.kill(3).await;
     let refused = loop {
-        // The first proposal may time out instead of being refused, if the leader has not yet noticed its lost
-        // majority.
+        // Retry on a timeout. The leader refuses proposals only after it has noticed that it lost its majority.
         match cluster.logs[&1].propose(create("lonely")).await {
             Err(ProposeError::Timeout) => {}
             other => break other,

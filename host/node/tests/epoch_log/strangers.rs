@@ -61,7 +61,8 @@ async fn a_directory_of_another_cluster_is_refused() {
     cluster.kill(1).await;
     let mut options = cluster.options(1);
     options.store = strayed;
-    // A data directory of another cluster must be refused, or the node would silently lead its old one-node cluster.
+    // The node starts on the data directory of another cluster, which had only one node. The start must fail. Otherwise
+    // the node would silently become the leader of that other cluster.
     let refused = cluster.start_with(11, options).await;
     assert!(matches!(refused, Err(StartError::OtherCluster { .. })), "{refused:?}");
     let mut options = cluster.options(4);

@@ -10,7 +10,7 @@ use std::time::Duration;
 const LONG_BYTES: usize = 1 << 20;
 /// One in this many test cases includes a value of the maximum size.
 const LONG_EACH: u64 = 64;
-/// The base-2 logarithm of the maximum size of an ordinary test value.
+/// Random test values have at most 2^`SIZE_BITS_MAX` bytes, apart from an occasional value of the maximum size.
 const SIZE_BITS_MAX: u64 = 16;
 /// The minimum length of a secret that the leak check searches for. A shorter secret could appear in an adapter's
 /// output by chance.
@@ -68,11 +68,12 @@ fn try_values(
     }
     let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
     let kept: Vec<&[u8]> = packed.iter().collect();
-    // The index of the value to corrupt. An index beyond the last value means no corruption.
+    // Pick one encoded value to corrupt. The pick can be one past the last value, and then no value is corrupted.
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();
-    // Decode in reverse order, so that each value has different neighbours than when it was encoded.
+    // Decode the values in reverse order, to detect an adapter whose encoding of a value depends on its position in the
+    // batch.
     let order = || (0..kept.len()).rev();
     order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;

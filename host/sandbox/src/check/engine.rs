@@ -8,7 +8,7 @@ use mks_logic::port::{Change, FileError, Files, FreeSpace, PluginEngine as _, St
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An upper bound for all keys in a test history.
+/// A key that sorts after every key that the storage engine tests generate.
 const END: &[u8] = &[0xff; 16];
 /// The number of entries in a benchmark batch, and the size of each value.
 const BATCH: usize = 100;

@@ -35,7 +35,8 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
     for payload in Parser::new(0).parse_all(component) {
         match payload? {
             Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested += 1,
-            // Check the depth on the raw bytes, before the recursive parser reads the types.
+            // Estimate the nesting depth of the types from the raw bytes first. The type parser is recursive, so deep
+            // nesting could overflow its stack.
             Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
             _ => {}
         }
@@ -68,14 +69,14 @@ fn check_parts(parts: u64) -> Result<()> {
     Ok(())
 }
 
-/// A type, a function or an instance.
+/// The size and nesting depth of one type, function or instance in a WebAssembly component.
 #[derive(Clone)]
 struct Item<'a> {
     /// The expanded size of this item: the number of types, functions and instances in it, after inlining.
     parts: u64,
-    /// The nesting depth of the item.
+    /// How many levels of types and instances are nested in this item.
     depth: usize,
-    /// The exports, if the item is an instance or an instance type.
+    /// The item's exports by name. Empty unless the item is an instance or an instance type.
     exports: Rc<BTreeMap<&'a str, Item<'a>>>,
 }
 
@@ -97,7 +98,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The items that a component or an instance type has defined so far.
+/// The definitions that the traversal has seen so far in one component or instance type.
 #[derive(Default)]
 struct Scope<'a> {
     types: Vec<Item<'a>>,
@@ -109,8 +110,10 @@ struct Scope<'a> {
     exports: BTreeMap<&'a str, Item<'a>>,
 }
 
-/// Estimates a component's expanded size by traversing the component as the compiler does. Plugins may instantiate a
-/// nested component only where it is defined. So a simple stack can track the enclosing scopes.
+/// Estimates a component's size after inlining, by traversing the component as the compiler does.
+///
+/// A plugin may instantiate a nested component only in the scope that defines the nested component. A simple stack is
+/// therefore enough to track the enclosing scopes.
 #[derive(Default)]
 struct Expansion<'a> {
     scope: Scope<'a>,
@@ -119,8 +122,8 @@ struct Expansion<'a> {
 }
 
 impl<'a> Expansion<'a> {
-    /// Adds the cost of instantiating a component to the size estimate. `given` holds the values of the component's
-    /// imports. It is empty for the outermost component.
+    /// Adds the cost of instantiating a component to the size estimate. `given` holds the arguments that are passed for
+    /// the component's imports. The outermost component gets no arguments.
     ///
     /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
     fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
@@ -241,12 +244,14 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // Plugins must not import a core module. The import check rejects that later, with a clearer message. Here,
-            // assume the maximum size for the unknown module, so that any attempt to instantiate it fails.
+            // This import is a core WebAssembly module, which plugins must not import. The later check of imports
+            // rejects the plugin with a clear message. The module's size is unknown, so assume the maximum:
+            // instantiating the module then exceeds the size limit.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // Prefer the actual argument of this import to its declared type, because the argument may be larger.
+        // Take the import's size from the argument that was passed for it, if there is one. The argument may be larger
+        // than the import's declared type.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -359,7 +364,7 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Returns the item that the declared type of an import or export describes.
+    /// Returns the size and nesting depth of an import or export, judged only by its declared type.
     fn declared(&mut self, ty: &ComponentTypeRef) -> Result<Item<'a>> {
         match ty {
             ComponentTypeRef::Func(index)
@@ -387,7 +392,8 @@ fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }
 
-/// Returns the types that `ty` is composed of. A member without a type, such as a flag or an enum case, yields `None`.
+/// Returns the types of the fields, cases or elements of `ty`. An entry is `None` for a flag or a case that carries no
+/// value.
 fn members(ty: &ComponentDefinedType<'_>) -> Vec<Option<ComponentValType>> {
     use ComponentDefinedType as Ty;
     match ty {
@@ -487,11 +493,11 @@ mod tests {
     fn deep_nesting_is_rejected_before_the_parser_recurses() {
         let instances = |i, one| format!(r#"(instance $i{i} (export "a" (instance $i{one})))"#);
         assert_refused(&chain(150, "(instance $i0)", instances), "make it flatter");
-        // Two more cases are written as binary WebAssembly, because the text parser can't nest deeply enough. The first
-        // case nests 5,000 instance types.
+        // The next two inputs are written as binary WebAssembly, because the text parser can't nest deeply enough. The
+        // first input nests 5,000 instance types.
         let types = [&[1_u8][..], &[0x42, 1, 1].repeat(5_000), &[0x42, 0]].concat();
         let types = [HEADER, &section(7, &types)].concat();
-        // The second case nests 150 components. Each component instantiates the component inside it.
+        // Build an input of 150 nested components, each of which instantiates the component inside it.
         let around = |inner: Vec<u8>, _| [HEADER, &section(4, &inner), &section(5, &[1, 0, 0, 0])].concat();
         let components = (0..150).fold(HEADER.to_vec(), around);
         for component in [types, components] {

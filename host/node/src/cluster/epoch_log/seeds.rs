@@ -10,7 +10,7 @@ use tracing::info;
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
-/// The time between two log lines that list the seeds that have not responded.
+/// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// The result of a status request to a seed address.
@@ -19,15 +19,15 @@ enum SeedStatus {
     Cluster(u128),
     /// The seed rejected the request, with this reason.
     Refused(String),
-    /// The seed did not respond, with the error.
+    /// The seed node did not respond. The string describes the error.
     NoResponse(String),
 }
 
-/// Waits until every seed has reported that it has no cluster.
+/// Waits until every seed node has reported that it belongs to no cluster.
 ///
-/// A bootstrap node that lost its disk would otherwise create a second cluster. The seeds may be restarting after the
-/// same power cut, so all of them must respond. Waiting costs nothing, as a new cluster serves no requests before they
-/// have joined.
+/// Without this check, a bootstrap node that lost its disk would create a second cluster. Every seed must respond,
+/// because a silent seed may be a member that is still restarting after a power cut. The wait costs nothing: a new
+/// cluster serves no requests before the seeds have joined.
 ///
 /// # Errors
 /// [`StartError::ClusterExists`] and [`StartError::SeedRefused`].

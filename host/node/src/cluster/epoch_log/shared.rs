@@ -1,4 +1,4 @@
-//! The state that all tasks of the epoch log share, and calls to other nodes.
+//! The state that all tasks of the epoch log share, and the functions with which those tasks call other nodes.
 
 use super::codec::{CodecError, decode, encode};
 use super::discovered::Discovered;
@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
-/// The state that `RaftLog` shares with its background tasks.
+/// The state that the epoch log's handle (`RaftLog`) shares with its background tasks.
 pub(super) struct Core {
     pub(super) options: Options,
     pub(super) raft: Raft<TypeConfig>,

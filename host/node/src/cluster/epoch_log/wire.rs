@@ -27,7 +27,7 @@ pub trait Wire: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
 
-    /// Whether `address` reaches this node itself. Only valid before the log has started.
+    /// Whether a connection to `address` reaches this node itself. Call this only before the epoch log has started.
     fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
@@ -62,7 +62,7 @@ pub enum WireError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Kind {
-    /// Raft: entries, or a heartbeat.
+    /// Raft's AppendEntries request, which carries log entries or serves as a heartbeat.
     Append = 1,
     /// Raft: a candidate requests a vote.
     Vote = 2,
@@ -116,7 +116,7 @@ pub enum ServeError {
     /// The body is larger than any valid message.
     #[error("a control message is {bytes} bytes, the limit is {max}")]
     TooLarge { bytes: u64, max: u64 },
-    /// The sender belongs to another cluster, or this node to none yet.
+    /// The sender belongs to another cluster, or this node has not joined a cluster yet.
     #[error("this node belongs to {ours}, but the message is for {theirs}")]
     OtherCluster {
         /// The human-readable id of this node's cluster.
@@ -129,7 +129,7 @@ pub enum ServeError {
     OtherNode {
         /// The id of this node.
         ours: NodeId,
-        /// The intended recipient.
+        /// The node that the message is addressed to.
         theirs: NodeId,
     },
     /// This node already serves its maximum of concurrent calls.
@@ -146,7 +146,7 @@ impl From<CodecError> for ServeError {
     }
 }
 
-/// A message between members, with its cluster id and its recipient.
+/// An epoch log message between members, wrapped with the id of the sender's cluster and the id of the recipient.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Envelope<T> {
     pub(super) cluster: u128,
@@ -179,7 +179,7 @@ pub(super) struct Join {
     pub(super) addresses: Addresses,
     pub(super) zone: String,
     pub(super) weight: u32,
-    /// A follower has forwarded this request, so it must not be forwarded again.
+    /// True if a Raft follower has forwarded this join request. A join request is forwarded at most once.
     pub(super) forwarded: bool,
     pub(super) boot_ids: BootIds,
 }
@@ -187,7 +187,7 @@ pub(super) struct Join {
 /// The response to a join request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Joined {
-    /// The node is admitted.
+    /// The cluster has admitted the joining node.
     Admitted { cluster: u128, incarnation: Incarnation },
     /// The node is rejected permanently.
     Refused(Refused),
@@ -235,10 +235,11 @@ pub(super) struct Process {
     pub(super) others: Vec<String>,
 }
 
-/// An extension of a [`Join`] request that describes the sender's release. If absent, it decodes as feature level 0.
+/// Describes the software release that a node runs. It is appended to a [`Join`] request. A request without this
+/// extension counts as feature level 0.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
-    /// The random id of this start of the process.
+    /// The random id that the node's process chose at startup.
     pub(super) boot_id: u128,
     /// The highest feature level that the release supports.
     pub(super) level: u32,

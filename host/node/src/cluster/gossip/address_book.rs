@@ -121,7 +121,8 @@ mod tests {
         timeout(TIMEOUT, moved).await.expect("the new address replaces the old one");
 
         book.retain(|node| node != NodeId(2));
-        // A DNS result for the removed member may still be queued. The address book must ignore that result.
+        // A DNS result for node 2, which was just removed, may still be queued. The address book must ignore that
+        // result.
         while timeout(Duration::from_millis(50), book.update()).await.is_ok() {}
         assert_eq!(book.get(NodeId(2)), None);
     }

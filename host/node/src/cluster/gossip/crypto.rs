@@ -94,7 +94,7 @@ impl DropReason {
         Self::NotReceived,
     ];
 
-    /// A short stable name, for metrics.
+    /// Returns the short, stable name under which metrics count datagrams that were dropped for this reason.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -127,7 +127,8 @@ fn cluster_prefix(cluster: u128) -> [u8; 8] {
     ((cluster >> 64) as u64).to_be_bytes()
 }
 
-/// Encrypts outgoing datagrams and assigns their sequence numbers. A process must have only one encryptor per key.
+/// Encrypts outgoing gossip datagrams and assigns their sequence numbers. A process must have only one encryptor per
+/// encryption key.
 pub struct Encryptor {
     cipher: XChaCha20Poly1305,
     me: NodeId,
@@ -301,9 +302,11 @@ impl ReplayWindow {
 
     /// Rejects stale and replayed datagrams.
     ///
-    /// The epoch log grants each incarnation number to exactly one process. A lower number therefore identifies a
-    /// process that has ended. The current number with a different nonce prefix identifies a process that the cluster
-    /// never admitted.
+    /// The epoch log grants each incarnation number to exactly one process. A datagram with an older incarnation number
+    /// therefore comes from a process that has ended.
+    ///
+    /// Each process also has its own random nonce prefix. A datagram with the current incarnation number but another
+    /// prefix comes from a process that the cluster never admitted.
     fn check(&self, claim: &Claim) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
@@ -532,6 +535,7 @@ mod tests {
         assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
     }
 
-    /// A hash that pins the datagram format. Different builds must interoperate, so a change needs a new [`VERSION`].
+    /// The start of the hash of a sample gossip datagram, which detects accidental format changes. Different builds
+    /// must interoperate, so a format change needs a new [`VERSION`].
     const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
 }

@@ -37,10 +37,10 @@ impl Conflicts {
         all
     }
 
-    /// Turns on conflict reporting for each keyspace that is due for a conflict sample.
+    /// Turns on conflict reporting for each keyspace that is due for a new sample conflict.
     ///
-    /// A keyspace reports conflicts only while it has a resolver on trial. If a keyspace has none, its active resolver
-    /// is listed as being on trial.
+    /// A keyspace reports conflicts only while it has a shadow (a second resolver on trial). For a keyspace without a
+    /// running shadow, this function therefore lists the active resolver as the shadow.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,

@@ -49,8 +49,8 @@ pub(super) async fn fetch(
     Err(reason)
 }
 
-/// Fetches a component of unknown size, up to `bytes_max`. It requests the size from a member, and then the whole
-/// component from that member.
+/// Downloads a plugin component whose size is unknown, but at most `bytes_max`. First requests the size from a member,
+/// and then downloads the whole component from that member.
 pub(super) async fn fetch_unsized(
     source: &dyn Source,
     addresses: &[String],

@@ -1,12 +1,12 @@
 //! The reconciliation task that keeps this node's plugins in line with the epoch log.
 //!
-//! The task fetches, checks and compiles each plugin in the log, and then reports that this node has it. It deletes
-//! plugins that the log no longer lists. If a plugin fails too often on this node, the task quarantines it on all
-//! nodes.
+//! The task fetches, checks and compiles each plugin that the log lists. It then records in the log that this node has
+//! the plugin. The task deletes plugins that the log no longer lists. If a plugin fails too often on this node, the
+//! task proposes a cluster-wide quarantine.
 //!
-//! A keyspace may use a built-in plugin of another build, which differs from this build's plugin of the same name. The
-//! task fetches such plugins too. It also preloads this build's plugins that keyspaces use, and saves them for other
-//! members.
+//! A keyspace may use a plugin that is built into another node's binary and differs from this binary's plugin of the
+//! same name. The task fetches such plugins too. It also preloads this binary's built-in plugins that keyspaces use,
+//! and saves them for other members to download.
 
 use super::fetch::{Source, fetch, fetch_unsized};
 use super::hex;
@@ -78,7 +78,7 @@ struct Reconciler {
     me: NodeId,
     log: Arc<dyn EpochLog>,
     source: Arc<dyn Source>,
-    /// The plugins that the cluster state referred to in the previous round of reconciliation.
+    /// The plugins that the cluster state referred to when this task last compared the node's plugins with that state.
     known: BTreeSet<ResolverHash>,
     /// The plugins that were in quarantine in the previous round of reconciliation.
     quarantined: BTreeSet<ResolverHash>,
@@ -108,7 +108,8 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined plugin: it is never called, and a failed convergence check would fail again.
+            // Don't download a quarantined plugin, because it is never called. Also, a plugin that has failed its
+            // convergence check would only fail that check again.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -230,7 +231,8 @@ impl Reconciler {
         self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
     }
 
-    /// Proposes a plugin's quarantine to the epoch log. A plugin's first quarantine is temporary if `may_end` is true.
+    /// Proposes a plugin's quarantine to the epoch log. If `may_end` is true and the plugin was never in quarantine
+    /// before, the quarantine is temporary.
     async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
         let (node, reason) = (self.me, sanitize(reason));
@@ -330,7 +332,8 @@ impl Reconciler {
 fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<String> {
     let alive = state.members.iter().filter(|(node, member)| **node != me && member.state != MemberState::Dead);
     let mut members: Vec<_> = alive.collect();
-    // Rotate the list, so that a few unresponsive members can't block this fetch indefinitely.
+    // Start at a varying member. A download tries only a few members, so it must not always pick the same unresponsive
+    // ones.
     let offset = wall_ms() as usize % members.len().max(1);
     members.rotate_left(offset);
     members.sort_by_key(|(node, _)| !holders.contains(node));

@@ -105,8 +105,8 @@ pub struct Progress {
 
 /// Returns the hashes of the built-in plugins in use, each with one keyspace that uses the plugin.
 ///
-/// A keyspace uses the plugin from the binary of the node that configured the keyspace. This node's binary may contain
-/// a different plugin under the same name.
+/// A keyspace's built-in plugin comes from the binary of the node that configured the keyspace. This node's binary may
+/// contain a different plugin under the same name, so only the hash identifies the plugin.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -200,7 +200,7 @@ impl Plugins {
         self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
     }
 
-    /// Whether a plugin can be called on this node, even if its file is gone.
+    /// Whether this node can call a plugin. A loaded plugin stays callable after its file is deleted.
     #[must_use]
     pub fn runs(&self, hash: ResolverHash) -> bool {
         self.sandbox.runs(hash)
@@ -251,8 +251,8 @@ impl Plugins {
         self.locals().insert(hash, local);
     }
 
-    /// Loads all plugins that `state` refers to and that are on disk. It blocks. The node calls this before it serves,
-    /// so that no request waits for a compilation after a restart.
+    /// Loads every plugin that the cluster state refers to and that is on disk. Blocks the calling thread. The node
+    /// calls this before serving requests, so that no request waits for a compilation after a restart.
     pub fn load(&self, state: &State) {
         let built_in = built_in(state).into_iter().map(|(hash, keyspace)| (hash, self.load_built_in(hash, keyspace)));
         let uploaded = state.plugins.iter().map(|(hash, plugin)| (*hash, self.load_from_disk(*hash, plugin)));
@@ -323,7 +323,7 @@ impl Plugins {
         }
     }
 
-    /// Checks, stores and compiles a plugin that was fetched from another member. It blocks.
+    /// Checks, stores and compiles a plugin that was fetched from another member. Blocks the calling thread.
     pub(super) fn install_fetched(&self, plugin: &Announced, bytes: &[u8], seed: u64) -> Result<(), PluginError> {
         let name = plugin.full_name();
         self.examine(&name, bytes, Options { cases: CASES_AT_FETCH, seed, until: None })?;
@@ -332,7 +332,7 @@ impl Plugins {
         Ok(())
     }
 
-    /// Waits for a permit to receive one upload.
+    /// Waits until the limit on concurrent plugin uploads allows one more upload.
     pub async fn upload_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.uploads).acquire_owned().await.ok()
     }
@@ -357,7 +357,8 @@ impl Plugins {
                 plugins.examine("the upload", &bytes, options).inspect_err(|_| plugins.evict_rejected(&bytes))?;
             let hash = info.hash;
             let known = plugins.locals().contains_key(&hash);
-            // Registering the upload keeps the reconciliation task from deleting the plugin.
+            // The epoch log does not list this plugin yet. Mark the upload as in progress, so that the reconciliation
+            // task does not delete the plugin.
             plugins.uploads_under_way().insert(hash);
             let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
             plugins.components.write(&bytes)?;
@@ -467,8 +468,8 @@ fn hash_of(component: &[u8]) -> ResolverHash {
 /// Tests a plugin for convergence with random test cases, until the requested number or the time limit is reached.
 /// Returns the number of cases that ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The deadline also limits the time spent on minimizing a failing test case. A long counterexample is better than a
-    // wait of many minutes.
+    // The time limit of the check also covers the shrinking of a failing test case. Reporting a long counterexample is
+    // better than shrinking it for many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);
@@ -489,7 +490,8 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Keeps the plugin, because the epoch log lists it or may do so soon.
+    /// Keeps the uploaded plugin from being deleted when this guard is dropped. Call this if the epoch log lists the
+    /// plugin, or may do so soon.
     pub fn keep(mut self) {
         self.keeps = true;
     }

@@ -57,8 +57,8 @@ impl Shared {
 }
 
 impl Shadows {
-    /// `runner` calls the candidate plugins (plugins on trial). The runner must not count a candidate's failures
-    /// towards a quarantine.
+    /// `runner` calls the candidate plugins, which an operator is trying out beside the active plugins. A failure in
+    /// such a call must not count towards the plugin's quarantine.
     #[must_use]
     pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
@@ -88,10 +88,10 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the plugins on trial that must run for one commit or read.
+    /// Returns the shadow plugins (candidates on trial) that must run for one commit or read.
     ///
-    /// The result may also list a keyspace's active resolver. That entry makes the keyspace report a sample conflict
-    /// for the dashboard.
+    /// The result may also list a keyspace's active resolver as its shadow. The keyspace then reports its conflicts,
+    /// which gives the dashboard a sample.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -134,7 +134,8 @@ impl Shadows {
         self.shared.results().of(keyspace).cloned()
     }
 
-    /// Queues calls for a candidate plugin. Returns them if the queue is full or its thread is not running.
+    /// Queues calls for replay on a candidate plugin. Gives the calls back if the queue is full, or if the replay
+    /// thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 /// The most stored values that the compatibility check of a data type reads.
 const VALUES_MAX: usize = 200;
-/// The most store lookups that the compatibility check of a data type makes to find values.
+/// Limits the store lookups that collect sample values, when the node checks that a data type can read a keyspace's
+/// stored values.
 const LOOKUPS_MAX: usize = 50_000;
 /// The time limit for the compatibility check of a data type. An operator is waiting for the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -46,7 +47,8 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // Stop the check: the node is busy or can't run the plugin. The stored value itself may be fine.
+                // Stop testing stored values, because the node is busy or can't run the plugin. This error does not
+                // mean that the current value is unreadable.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

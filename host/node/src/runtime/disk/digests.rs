@@ -4,7 +4,8 @@ use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
 use std::sync::{Mutex, PoisonError};
 
-/// [`DigestTable`], shared between the threads. The lock is never held across a disk access.
+/// The anti-entropy digests ([`DigestTable`]) behind a mutex, so that threads can share them. The mutex is never held
+/// across a disk access.
 #[derive(Debug)]
 pub struct SharedDigests(Mutex<DigestTable>);
 

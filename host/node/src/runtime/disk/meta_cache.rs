@@ -16,14 +16,15 @@ const SHARDS: usize = 256;
 /// A thread-safe cache of record metadata. No lock is held across a disk access.
 #[expect(missing_debug_implementations, reason = "it has a secret")]
 pub struct SharedMetaCache {
-    /// The random key of the hash that turns keys into fingerprints.
+    /// The random secret of the keyed hash that maps each record key to its fingerprint in the cache.
     secret: [u8; 16],
     shards: Vec<Mutex<Shard>>,
 }
 
 struct Shard {
     table: MetaTable,
-    /// Counts the writer thread's updates of this shard, so that a reader can detect a concurrent write.
+    /// Counts the writer thread's updates to this cache shard. A reader compares the count before and after a disk read
+    /// to detect a concurrent write.
     changes: u64,
 }
 
@@ -108,7 +109,8 @@ impl MetaCache for SharedMetaCache {
         let meta = RecordMeta::of(&record);
         let digest = meta.digest;
         let mut shard = self.shard(key);
-        // Reads of absent keys must not evict the keys that exist.
+        // Do not cache a key that has no record. Otherwise reads of absent keys could evict the entries of existing
+        // keys.
         if shard.changes == changes && !record.is_empty() {
             shard.table.put(key, meta);
         }

@@ -21,7 +21,7 @@ pub struct DiskParts {
     pub store: Arc<dyn Store>,
     /// Calls the resolver plugins.
     pub resolve: Arc<dyn Resolve>,
-    /// Calls the data type plugins.
+    /// Calls the plugins that implement CRDTs (data types).
     pub types: Arc<dyn DataTypes>,
     /// The cluster has 2^`partition_bits` partitions.
     pub partition_bits: u8,
@@ -30,9 +30,10 @@ pub struct DiskParts {
     pub meta_cache: Arc<dyn MetaCache>,
     /// The digests of the stored records, for anti-entropy.
     pub digests: Arc<dyn Digests>,
-    /// Allocates the dots of new writes in causal keyspaces.
+    /// Allocates a dot (a unique version id) for each new write in a keyspace that tracks causality.
     pub dots: Arc<DotAllocator>,
-    /// Resolvers on trial. They get a copy of each conflict after the keyspace's own resolver has resolved it.
+    /// Candidate resolvers that an operator is trying out. Each gets a copy of its keyspace's conflicts after the
+    /// active resolver has resolved them.
     pub shadows: Arc<Shadows>,
     /// The node's clock, for the deadlines of plugin calls.
     pub clock: Arc<NodeClock>,

@@ -20,7 +20,7 @@ pub(super) const fn is_point_read(job: &Job) -> bool {
     matches!(job, Job::Read(_))
 }
 
-/// Serves [`mks_logic::protocol::job::Queue::Read`] until the node stops.
+/// The main loop of a reader thread. Runs the reads that clients wait for, until the node stops.
 pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>) {
     while let Some(mut group) = next_group(queue) {
         if let Some(page) = group.pop_if(|job| !is_point_read(job))
@@ -52,13 +52,13 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
     Some(group)
 }
 
-/// Serves [`mks_logic::protocol::job::Queue::Background`] at a lower priority until the node stops.
+/// The main loop of the background thread. Runs disk reads at a low CPU priority, until the node stops.
 pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
     priority::lower();
     while queue.recv().is_ok_and(|job| parts.run(job)) {}
 }
 
-/// Serves [`mks_logic::protocol::job::Queue::Plugin`] until the node stops.
+/// The main loop of the plugin thread. Runs the plugin calls that client reads need, until the node stops.
 pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
     while queue.recv().is_ok_and(|job| call_plugin(parts, job)) {}
 }

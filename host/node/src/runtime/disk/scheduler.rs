@@ -31,11 +31,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most writes that the scheduler releases for one commit.
 const WRITES_MAX: usize = 512;
 
-/// The scheduling state of one keyspace.
+/// The queued writes of one keyspace, with the timing data that decides when they are committed.
 struct KeyspaceQueue {
     /// The queued writes, each with a sequence number that gives its order of arrival.
     waiting: VecDeque<(u64, WriteJob)>,
-    /// The estimated plugin time per write.
+    /// The estimated time that the keyspace's plugin runs for one write.
     cost: Duration,
     paused_until: Instant,
     last_used: Instant,

@@ -19,7 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most jobs in one commit.
+/// The maximum number of disk jobs that the writer thread takes for one group commit.
 const GROUP_JOBS_MAX: usize = 512;
 /// No more jobs are added to a group commit once its values reach this total size.
 const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -50,7 +50,8 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
                 Ok(received) => waiting.extend(received),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
-                // The node is stopping, so finish the queued jobs without the pauses that protect client latency.
+                // The node is stopping. Finish the queued jobs without pausing, because the pauses only serve to keep
+                // client latency low.
                 Err(RecvTimeoutError::Disconnected) => (scheduler.is_draining, paused_until) = (true, Instant::now()),
             }
         }
@@ -87,8 +88,8 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
 /// Runs maintenance jobs in arrival order for one time slice. Hundreds of jobs may be queued, and writes must not wait
 /// for all of them. Returns false if the writer thread must stop.
 ///
-/// A job never overtakes an earlier write, so that a flush job covers all earlier writes. To enforce that order,
-/// `oldest` gives the queue position of the oldest uncommitted write.
+/// A maintenance job waits until all writes that arrived before it are committed, so that a flush includes those
+/// writes. `oldest` is the arrival number of the oldest uncommitted write.
 fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
     while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -102,7 +103,7 @@ fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, ol
     true
 }
 
-/// The size of the value that a job adds to a commit.
+/// Returns the size of the value that a disk job writes, in bytes. Zero if the job writes no value.
 fn value_bytes(job: &Job) -> usize {
     match job {
         // The size of a CRDT's new value is not known yet. Use the size of the versions that the coordinator read as an
@@ -114,8 +115,8 @@ fn value_bytes(job: &Job) -> usize {
     }
 }
 
-/// Estimates the bytes of existing data that a write must rewrite. Siblings or merged values can make this far more
-/// than the new value. Returns zero if the key is not in the metadata cache.
+/// Estimates how many bytes of a key's stored record a write must rewrite. With siblings or merged values, this can far
+/// exceed the size of the written value. Returns zero if the key is not in the metadata cache.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {

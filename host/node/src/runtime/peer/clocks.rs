@@ -5,11 +5,13 @@ use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// How far a frame's `clock` field may run ahead of the wall clock. The field normally carries the hybrid logical
-/// clock, but older releases read it as wall time. This bound is half of the default limit on clock offsets.
+/// How far the `clock` field of a frame to a peer may be ahead of the sender's wall clock, in milliseconds.
+///
+/// The field normally carries the hybrid logical clock. Older releases read the field as wall time, and would mistake a
+/// large lead for clock skew. This bound is half of the clock skew that is allowed by default.
 const NEAR_MS: u64 = 250;
 
-/// Builds a frame with the sender's current clocks.
+/// Builds a frame that carries `messages` to a peer, together with this node's hybrid logical clock and wall clock.
 #[must_use]
 pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -> Frame {
     if hybrid.ms() <= wall_ms + NEAR_MS {

@@ -20,7 +20,8 @@ pub(super) struct PeerChannel {
 }
 
 impl PeerChannel {
-    /// Creates the channel. Keep-alive pings detect within seconds that a peer has vanished, as after a power cut.
+    /// Creates a gRPC channel to the peer at `address`. If the peer vanishes, for example in a power cut, keep-alive
+    /// pings detect that within seconds.
     pub(super) fn new(address: &str, trust: Trust) -> Result<Self, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
@@ -45,7 +46,8 @@ impl PeerChannel {
         request
     }
 
-    /// Makes a unary call, and repeats it if the other node sends a challenge.
+    /// Makes a unary gRPC call to the peer. If the peer responds with an authentication challenge, signs the call for
+    /// that challenge and retries.
     pub(super) async fn call<M: Clone, A, F>(
         &self,
         message: M,

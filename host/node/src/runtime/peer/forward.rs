@@ -38,8 +38,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Put { key, value } => WireOperation::Put(ForwardedPut { key: wire_key(key), value: value.clone() }),
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
-        // This case should not occur, because the items of a batch are forwarded one by one. Return an empty request,
-        // which the receiver rejects.
+        // A batch request should never be forwarded whole, because its items are forwarded one by one. If it happens,
+        // encode an empty request, which the receiving node rejects.
         Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, query } => WireOperation::View(typed(key, query)),
@@ -229,8 +229,8 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // The error `EarlierAttempt` means that an earlier attempt may have applied the write. Older releases can't
-        // decode that error, so send a timeout with the flag `earlier`.
+        // `EarlierAttempt` means that an earlier attempt of a retried write may have been applied. Older releases can't
+        // decode that error, so encode it as a timeout error with the flag `earlier` set.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
@@ -335,7 +335,8 @@ fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// The output modes of range reads and scans. The index of each mode is its wire code.
+/// What a range read or scan can return: values, keys, partition keys or a count. Each choice is sent to peers as its
+/// index in this array.
 const SHOWS: [Show; 4] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count];
 
 fn wire_show(show: Show) -> u32 {

@@ -41,7 +41,7 @@ pub struct LinkParts {
     pub metrics: Arc<Metrics>,
     /// Notifies the event loop when a link connects or breaks.
     pub events: mpsc::Sender<Event>,
-    /// Provides the clock readings in each frame.
+    /// The node's clock. Every frame to a peer carries the current time.
     pub clock: Arc<NodeClock>,
     /// The most bytes of values that are queued for one peer. A single message may be larger.
     pub outbox_bytes_max: usize,
@@ -305,7 +305,7 @@ mod tests {
     async fn an_oversized_message_is_dropped_and_the_largest_value_is_queued() {
         let (events, _events) = mpsc::channel(1);
         let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
-        // No server listens at this address, so messages stay in the outbox.
+        // No server listens at the test peer's address, so sent messages stay in the outbox.
         let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };
         let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
         let viewed = |bytes: usize| {

@@ -23,9 +23,10 @@ use std::time::Duration;
 
 /// The largest frame that a node accepts. A larger frame breaks the stream.
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
-/// The space that a frame to a peer needs in addition to the values of its last message. This space holds:
-/// - 1 MiB of values in the frame's earlier messages.
-/// - The keys, causal contexts and dots of 256 messages. A message can have two keys of 16 KiB.
+/// The bytes that a frame to a peer may need beyond the values in its last message. A frame is a batch of up to 256
+/// messages, so this allowance covers:
+/// - Up to 1 MiB of values in the messages before the last one.
+/// - The keys, causal contexts and dots of all messages. A message can have two keys of 16 KiB.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 20;
 /// The most bytes of values in one message, chosen so that the largest frame stays within [`FRAME_BYTES_LIMIT`].
 const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_OVERHEAD_BYTES;

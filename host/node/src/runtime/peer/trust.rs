@@ -61,7 +61,7 @@ pub(super) fn challenge_of(status: &Status) -> Option<&str> {
 }
 
 impl Trust {
-    /// Trusts every node that has the cluster key.
+    /// Creates a signer and verifier of peer calls. It trusts every node that has the cluster key.
     #[must_use]
     pub fn new(me: NodeId, keys: &ClusterKeys, security: Arc<Security>) -> Self {
         Self { me, to: None, keys: keys.derive("my-key-store 1 peer stream proof"), security }
@@ -134,7 +134,7 @@ impl Trust {
             }
         }
         let proves = |name, challenge| {
-            // `Hash` compares in constant time.
+            // Parse the received MAC as a `blake3::Hash`, because that type compares in constant time.
             let given = text(metadata, name).and_then(|hex| Hash::from_hex(hex).ok());
             self.keys.accepted().any(|key| Some(mac(key, from, challenge)) == given)
         };

@@ -18,9 +18,9 @@ use tonic::Code;
 
 /// The timeout for fetching one piece of a plugin component.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a diagnosis waits for another node.
+/// The timeout for fetching another node's diagnostic report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most cached channels. A cluster has far fewer members.
+/// The maximum number of cached gRPC channels, one per peer address. The limit is far above the size of any cluster.
 const CHANNELS_MAX: usize = 1_024;
 
 /// Implements [`Wire`] over gRPC. A channel connects on first use, and reconnects after a failure.
@@ -28,8 +28,8 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, PeerChannel>>,
-    /// This node's peer listener, used to detect addresses that lead back to this node. The weak reference expires when
-    /// the peer server starts.
+    /// The listening socket of this node's peer port, used to detect addresses that lead back to this node. This weak
+    /// reference is valid only until the peer server starts.
     own_port: Weak<TcpListener>,
 }
 
@@ -154,7 +154,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let wire = PeerWire::new(Trust::of_test(1));
         let call = || wire.call(&address, Kind::Status, Vec::new(), TEST_TIMEOUT);
-        // This server accepts the connection and never answers a ping.
+        // Simulate a dead peer: accept the TCP connection, but never answer the keep-alive pings.
         let deaf = async {
             let _first = listener.accept().await.unwrap();
             std::future::pending::<()>().await;

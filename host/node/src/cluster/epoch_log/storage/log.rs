@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 const VOTE: &[u8] = b"v";
 const COMMITTED: &[u8] = b"c";
 const PURGED: &[u8] = b"p";
-/// The key of an entry is `e` and its big-endian index, so that entries sort by index.
+/// The first byte of the store key of every Raft log entry. The entry's big-endian index follows, so that entries sort
+/// by index.
 const ENTRY: u8 = b'e';
 
 /// One AppendEntries message carries at most this many entries, so that it stays small.
@@ -28,7 +29,8 @@ pub struct LogStore {
     ends: Arc<Mutex<Ends>>,
 }
 
-/// The last purged entry and the last entry of the Raft log. Both are cached, because finding the end takes a scan.
+/// The ids of two Raft log entries: the last purged entry and the newest entry. The ids are cached, because finding the
+/// newest entry takes a scan of the log.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ends {
     purged: Option<LogId>,
@@ -42,7 +44,7 @@ impl Debug for LogStore {
 }
 
 impl LogStore {
-    /// Opens the log and finds its end.
+    /// Opens the Raft log, and scans it to find the newest entry.
     ///
     /// # Errors
     /// If the store can't be read, or its content can't be decoded.
@@ -102,7 +104,7 @@ fn entry_key(index: u64) -> Bytes {
     key.into()
 }
 
-/// The exclusive upper bound of all entry keys.
+/// Returns a store key that sorts after the keys of all Raft log entries.
 const fn entries_end() -> Bytes {
     Bytes::from_static(&[ENTRY + 1])
 }

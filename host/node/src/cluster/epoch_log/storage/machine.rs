@@ -20,7 +20,8 @@ const SNAPSHOT: &[u8] = b"s";
 pub struct Machine {
     store: Arc<dyn Store>,
     image: Arc<Mutex<Image>>,
-    /// The last entry that the stored snapshot covers. Locked while a snapshot is stored.
+    /// The id of the last log entry that the stored Raft snapshot includes. The mutex is held while a new snapshot is
+    /// written.
     snapshot: Arc<Mutex<Option<LogId>>>,
     published: Arc<watch::Sender<Arc<State>>>,
 }
@@ -47,7 +48,8 @@ impl std::fmt::Debug for Machine {
     }
 }
 
-/// The feature level of the stored state. A release that does not support this level must not open the state.
+/// Returns the feature level of the cluster state on disk. A release that does not support this level must not load
+/// that state.
 ///
 /// # Errors
 /// If the store can't be read, or its content can't be decoded.
@@ -85,8 +87,8 @@ impl Machine {
         self.image.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Applies entries in order and stores the result. It blocks, for milliseconds if there are thousands of
-    /// partitions.
+    /// Applies Raft log entries to the cluster state in order, and stores the new state. With thousands of partitions,
+    /// this blocks the calling thread for milliseconds.
     fn step(&self, entries: Vec<RaftEntry>) -> Result<Vec<Result<Applied, Refusal>>, StoreError> {
         let mut image = self.image();
         let revision = image.state.access.revision;
@@ -108,7 +110,8 @@ impl Machine {
         Ok(answers)
     }
 
-    /// Writes the state machine to the store, and then publishes the new cluster state to subscribers. It blocks.
+    /// Writes Raft's state machine to the store, and then publishes the new cluster state to subscribers. Blocks the
+    /// calling thread.
     fn put(&self, image: Image, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
         let parts = (&image.applied, &image.membership, image.state.as_ref());
         let value = encode_state(image.state.level, &parts)?.into();
@@ -133,7 +136,8 @@ impl Machine {
         Ok(Stored { meta, data: encode_state(state.level, state.as_ref())? })
     }
 
-    /// Stores a snapshot that this node has built, unless a newer one was installed meanwhile. It blocks.
+    /// Stores a Raft snapshot that this node has built, unless a newer snapshot was installed meanwhile. Blocks the
+    /// calling thread.
     fn save(&self, built: &Stored) -> Result<(), StoreError> {
         let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
         if *snapshot > built.meta.last_log_id {
@@ -144,7 +148,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Replaces the cluster state with a snapshot's content, and stores both the state and the snapshot. It blocks.
+    /// Replaces the cluster state with the content of a Raft snapshot, and stores both the state and the snapshot.
+    /// Blocks the calling thread.
     fn install(&self, stored: Stored) -> Result<(), StoreError> {
         let state: State = decode_state(&stored.data)?;
         let change = snapshot_change(&stored)?;

@@ -15,7 +15,8 @@ use mks_proto::v1::sync_ask::Ask;
 
 /// The longest partition key or sort key that any configuration allows.
 const KEY_BYTES_MAX: usize = 16 << 10;
-/// The longest engine key, which holds the escaped partition key and the sort key.
+/// The maximum length of a key in the storage engine. Such a key holds a record's escaped partition key and its sort
+/// key.
 const ENGINE_KEY_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn ask_to_wire(ring_digest: RingDigest, ask: SyncAsk) -> wire::SyncAsk {
