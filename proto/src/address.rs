@@ -78,8 +78,8 @@ pub fn parse(text: &str) -> Result<Address, String> {
     }
 }
 
-/// Parses an IPv6 address without brackets. The last group may be a port. Fails if the text is valid both with and
-/// without a port.
+/// Parses an IPv6 address without brackets, which may end in `:port`. Fails if the text is ambiguous: the number after
+/// the last colon could be either a port or a part of the address.
 fn bare_ipv6(text: &str) -> Result<Address, String> {
     let whole = text.parse::<Ipv6Addr>().ok();
     let before =

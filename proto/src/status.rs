@@ -21,8 +21,8 @@ const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
 
 /// Builds a gRPC status with the code and message of `detail`, and with the whole `detail` attached.
 ///
-/// The status takes at most [`STATUS_BYTES_MAX`]. Longer messages are truncated, and a context above
-/// [`CONTEXT_BYTES_MAX`] is then omitted.
+/// The encoded status takes at most [`STATUS_BYTES_MAX`] bytes. If the status would be larger, the message is
+/// truncated. In that case, a causal context above [`CONTEXT_BYTES_MAX`] bytes is also omitted.
 #[must_use]
 pub fn status_of(detail: &ErrorDetail) -> Status {
     let code = i32::try_from(detail.code).unwrap_or(Code::Unknown as i32);
@@ -39,8 +39,8 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
     if rest.context.len() > CONTEXT_BYTES_MAX {
         rest.context.clear();
     }
-    // The error details travel in a base64 header, so four free header bytes hold three bytes of text. Protobuf's
-    // length prefixes need up to eight of the resulting bytes.
+    // Fill the remaining header space with the error message. The header is base64, so four header bytes hold three
+    // bytes of the message. Reserve eight bytes for protobuf's length prefixes.
     let free_bytes = STATUS_BYTES_MAX.saturating_sub(header_bytes(&message, &encode(&message, &rest)));
     rest.message = shortened(&detail.message, (free_bytes / 4 * 3).saturating_sub(8));
     Status::with_details(Code::from_i32(code), message.clone(), encode(&message, &rest).into())

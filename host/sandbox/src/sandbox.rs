@@ -25,7 +25,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// The bytes of instance memory that are budgeted for each byte of siblings in a merge.
+/// The siblings of one merge may fill at most 1/`MERGE_SHARE` of a plugin instance's memory.
 const MERGE_SHARE: usize = 4;
 
 /// The interfaces that make a component a plugin, for error messages.
@@ -40,7 +40,7 @@ const ALLOWED: &[Interface] = &[resolver::SIBLINGS, storage_engine::FILES];
 pub enum Plugin {
     Resolver(Box<Resolver>),
     DataType(Box<DataType>),
-    /// A storage adapter. [`Sandbox::plan`] returns its plan.
+    /// A storage adapter. [`Sandbox::plan`] returns the storage engine and the settings that the adapter selects.
     Adapter(AdapterInfo),
     /// A storage engine.
     Engine(Arc<StorageEngine>),
@@ -364,10 +364,10 @@ impl Sandbox {
         resolver.map(|resolver| with(&resolver))
     }
 
-    /// Merges siblings with the resolver `hash`. The closure `ask` makes the actual plugin call.
+    /// Merges siblings with the resolver plugin whose content hash is `hash`. The closure `ask` calls the plugin.
     ///
     /// The siblings, the merged value and the plugin's working data must all fit in the plugin's memory. Oversized
-    /// siblings are rejected before the call, so the resolver is not blamed for them.
+    /// siblings are rejected before the call, so they do not count as a failure of the plugin.
     pub(crate) fn merge_with(
         &self,
         hash: ResolverHash,

@@ -29,7 +29,8 @@ const INSTANCES_MAX: u32 = 8;
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
 /// The maximum number of bytes that a plugin may pass to the host in one host call or one result.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// The size limit for the keys and values of one batch. The plugin briefly holds two copies of them in memory.
+/// The size limit for the keys and values of one write batch. The storage engine plugin briefly holds two copies of the
+/// batch in memory.
 const BATCH_BYTES_MAX: usize = 48 << 20;
 /// The bytes that a storage engine plugin reads in one scan call. The limit is small, because a call blocks all other
 /// calls to the engine.

@@ -40,7 +40,8 @@ const PROFILE: [(&str, &str); 6] = [
     ("CARGO_PROFILE_RELEASE_PANIC", "abort"),
     ("CARGO_PROFILE_RELEASE_STRIP", "symbols"),
 ];
-/// Enables SIMD, which is deterministic across machines and makes a cipher take a quarter less time.
+/// The rustc flag that enables WebAssembly SIMD. SIMD gives the same results on all machines, and cuts the time for
+/// encryption by a quarter.
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// The WebAssembly linker for Debian's Rust toolchain, whose packages omit rustc's own linker.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";

@@ -67,7 +67,8 @@ pub struct ValueAdapterCounters {
 pub struct ValueAdapter {
     name: String,
     form: String,
-    /// The settings that the plugin's `start` returned. They may contain an encryption key, and are never logged.
+    /// Opaque settings that the adapter plugin returned when it was started. They may contain an encryption key, and
+    /// are never logged.
     settings: Vec<u8>,
     random_bytes: usize,
     sees_keys: bool,
@@ -231,12 +232,14 @@ impl ValueAdapter {
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// Counts stored values whose encryption key or format the adapter does not recognize. A single case suggests a bit
-    /// flip in the value's key id. Many cases suggest that the adapter changed its format without renaming the format.
+    /// Counts stored values whose encryption key or format the adapter does not recognize. A single such value suggests
+    /// a bit flip in the stored id of the encryption key. Many such values suggest that the adapter changed its format
+    /// but kept the format's name.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;
-        // Log only when the count reaches a power of two, because reads hit the same bad value until it is repaired.
+        // Log only when the number of unrecognized values reaches a power of two. Every read of such a value is counted
+        // again until the value is repaired.
         if foreign.checked_ilog2() > before.checked_ilog2() {
             tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
         }

@@ -5,8 +5,9 @@ use bytes::Bytes;
 /// Limits how often a resolver may reread its input. One call may read the total size of the conflicting values this
 /// many times.
 const READS_MAX: u64 = 4;
-/// A margin for two size limits. A resolver may read this many bytes beyond its normal read limit. A merged value may
-/// be this much larger than its inputs.
+/// A margin that is added to two limits of a resolver plugin:
+/// - The number of bytes that the plugin may read in one call.
+/// - The size of a merged value, which is otherwise limited to the combined size of the siblings.
 pub(crate) const SLACK_BYTES: usize = 64 << 10;
 
 /// A key and the values of its conflicting versions, sorted by the dots of the versions.

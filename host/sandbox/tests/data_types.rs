@@ -145,7 +145,8 @@ fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
     assert!(sandbox.has(resolves) && sandbox.runs(types) && sandbox.suspended().is_empty());
 }
 
-/// Asserts that a data type plugin with the code `body` fails with the error text `said`, and the sandbox still works.
+/// Asserts that a data type plugin with the WebAssembly code `body` fails with an error that contains `said`. Also
+/// asserts that the sandbox still works afterwards.
 fn assert_fails(body: &str, said: &str) {
     let (_home, sandbox) = sandbox();
     let hostile = sandbox.install_data_type("by-hand.wasm", &data_type(body)).expect("it is a data type");
@@ -197,7 +198,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // An oversized CRDT state is still valid. The size limit only rejects an operation that produces such a state.
+    // A CRDT state above the size limit still passes validation. Only an update that produces such a state fails.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -205,7 +206,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // Encode the or-set's causal context. It has one entry: `node` made all writes with the counters in `items`.
+    // Encode the or-set's causal context first. Its only entry lists the writes of `node`: one write per item, with the
+    // item's number as the write's counter.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -216,8 +218,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // Install the or-set as an uploaded plugin, because built-in plugins are never suspended. A large value must not
-    // get the plugin suspended.
+    // This test checks that a large value does not get the or-set plugin suspended. Built-in plugins are never
+    // suspended, so install the or-set as an uploaded plugin.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))

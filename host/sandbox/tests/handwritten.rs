@@ -5,7 +5,7 @@ pub(crate) const LWW: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lww.wasm
 pub(crate) const LONGEST: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/longest.wasm"));
 pub(crate) const FJALL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/fjall.wasm"));
 
-/// WebAssembly code for a resolver that keeps the first version of every conflict. It returns a list of zeroes.
+/// WebAssembly code for a resolver that keeps the first version of every conflict: it returns the index 0 for each.
 pub(crate) const KEEP_FIRST: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
@@ -19,7 +19,8 @@ pub(crate) fn resolver(body: &str) -> Vec<u8> {
     resolver_with(NAME, "(memory (export \"memory\") 1)", "(i32.const 16)", body)
 }
 
-/// Builds a resolver with a custom name, memory declaration, `describe` body and `by-metadata` body.
+/// Builds a resolver plugin from pieces of WebAssembly text. `memory` declares the plugin's memory. `describe` is the
+/// code of the function that reports the plugin's name. `body` is the code that resolves conflicts from metadata.
 pub(crate) fn resolver_with(name: &str, memory: &str, describe: &str, body: &str) -> Vec<u8> {
     let interface = "my-key-store:resolver/resolve@0.1.0";
     let columns = "(param i32)".repeat(14);

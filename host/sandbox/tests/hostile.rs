@@ -182,7 +182,7 @@ fn bytes_that_are_not_a_component_are_rejected() {
     for bytes in [&b""[..], b"\0asm", b"hello", &[0xFF; 64]] {
         assert!(matches!(refusal(&sandbox, bytes), SandboxError::Malformed { .. }), "{bytes:?}");
     }
-    // Native code is never accepted as input, even if this sandbox compiled it.
+    // The sandbox must reject precompiled native code as a plugin, even a file from its own cache.
     let native = std::fs::read_dir(_home.path().join("plugins/native")).expect("there").next().expect("one");
     let native = std::fs::read(native.expect("readable").path()).expect("readable");
     assert!(matches!(refusal(&sandbox, &native), SandboxError::Malformed { .. }));
@@ -376,7 +376,7 @@ fn five_failures_within_a_minute_suspend_a_resolver_until_resumed() {
 fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     let home = tempfile::tempdir().expect("a directory");
     let (slow, quick) = (resolver(&format!("{SLOW}{KEEP_FIRST}")), resolver(KEEP_FIRST));
-    // Find the smallest pool of plugin instances that fits the built-in resolvers and one more call.
+    // Find the smallest pool of plugin instances with which the sandbox opens and both test resolvers install.
     let open = |instances_max| {
         let options =
             SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };

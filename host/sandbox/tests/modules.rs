@@ -7,7 +7,7 @@ const COMMON: &str = include_str!("../../../proto/plugin/common.wit");
 /// The current WIT contracts for plugins.
 pub(crate) const RESOLVER: &str = include_str!("../../../proto/plugin/resolver.wit");
 pub(crate) const DATATYPE: &str = include_str!("../../../proto/plugin/datatype.wit");
-/// The first released WIT contracts. Plugins built against them must always load.
+/// The first released version of the WIT contract for resolvers. Plugins built against it must always load.
 pub(crate) const RESOLVER_0_1_0: &str = include_str!("../../../proto/past/resolver-0.1.0.wit");
 
 pub(crate) const STORAGE_ADAPTER: &str = include_str!("../../../proto/plugin/storage-adapter.wit");
@@ -75,7 +75,8 @@ pub(crate) fn value_resolver(body: &str) -> Vec<u8> {
     value_resolver_with(ANSWERS, body)
 }
 
-/// Builds a resolver plugin with custom WebAssembly code for both steps: deciding from metadata, and from values.
+/// Builds a resolver plugin from two pieces of WebAssembly code. `by_metadata` resolves conflicts from the metadata of
+/// their versions, and `body` resolves one conflict from its values.
 pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     let imports = r#"
         (import "my-key-store:resolver/siblings@0.1.1" "key" (func $key (param i32)))
@@ -92,7 +93,7 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
         resolve = resolve("0.1.1", by_metadata),
         body = body,
     );
-    // In the text format, a named parameter needs its own `param` clause.
+    // Give `$rows` its own `param` clause, because WebAssembly text format requires that for a named parameter.
     component(
         RESOLVER,
         "value-resolver",
@@ -121,7 +122,8 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
 /// Builds a storage engine plugin without data, whose `get` runs the code `body`. That code may call `$create`.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
-    // The zeroes at address 256 encode an empty `ok` for every result type.
+    // The plugin's functions report success by returning the address 256. The memory there is all zeroes, which encodes
+    // an empty `ok` for every result type.
     let engine = "my-key-store:storage-engine/engine@0.1.0";
     let batch = "(param i32)".repeat(12);
     let functions = format!(
@@ -143,8 +145,8 @@ pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// Returns WebAssembly code for a storage adapter that returns fixed engine settings, stored at address 256. The engine
-/// name in the settings is "fjall", cut to `engine_bytes` bytes.
+/// Returns WebAssembly code for a storage adapter that always selects the same storage engine and settings. The
+/// engine's name is the first `engine_bytes` bytes of "fjall". The adapter's result is stored at address 256.
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
     // The engine settings ask for two worker threads, and for zero bytes of cache and memtables.
     format!(

@@ -36,7 +36,8 @@ fn siblings() -> impl Strategy<Value = Siblings> {
     proptest::collection::btree_map((0..4u64, 1..3u64, 1..4u64), facts(), 1..6)
 }
 
-/// Converts conflicts to a resolver's columnar input. Also returns each version's timestamp and dot, by conflict.
+/// Converts conflicts to the input of a resolver plugin, which has one list per field. Also returns one list per
+/// conflict, with the timestamp and the dot of each version.
 fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Timestamp, Dot)>>) {
     let mut columns = Columns::default();
     let mut rows = Vec::new();

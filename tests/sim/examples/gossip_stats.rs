@@ -29,7 +29,7 @@ const WARM_UP: u64 = 20 * SECOND;
 const MEASURED: u64 = 30 * SECOND;
 /// All nodes must detect a crash within this time.
 const KNOWN_WITHIN: u64 = 15 * SECOND;
-/// The maximum ratio of the traffic per node in a large cluster to that in the smallest cluster.
+/// A node in a large cluster may have at most this many times the gossip traffic of a node in the smallest cluster.
 const GROWTH_MAX: f64 = 1.5;
 
 /// A seeded random number generator (SplitMix64), which makes the measurements reproducible.

@@ -77,8 +77,8 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// Measures how much data moves when the ring changes from `old` to `new`. Returns the ratio of moved replicas to
-/// necessary moves, so 1.0 is optimal. A node needs one move for each replica by which its share grows.
+/// Returns how many partition replicas move when the ring changes from `old` to `new`, divided by the minimum. 1.0 is
+/// optimal. The minimum is the sum of the nodes' net gains in replicas.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));

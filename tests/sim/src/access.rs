@@ -1,5 +1,5 @@
-//! Simulates administrators who change users, roles and tokens concurrently. Their entries are reordered on the way to
-//! the epoch log, and reach each node after a random delay.
+//! Simulates administrators who change users, roles and tokens concurrently. The changes reach the cluster's metadata
+//! log in a random order, and then reach each node after a random delay.
 
 use crate::fault::Fault;
 use crate::mutation::Mutation;

@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 
 /// The deadlines that clients choose from. `None` selects the node's default.
 const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
-/// The request deadlines in runs with short epochs. They are short, because an unfinished write holds up tombstone GC.
+/// The request deadlines in runs that test tombstone GC. The deadlines are short, because epochs are short in these
+/// runs and an unfinished write delays GC.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
 
 /// A request that waits for its reply.
@@ -68,10 +69,10 @@ pub struct Clients {
     retries: Rng,
     /// Whether the workload sends data type operations.
     typed: bool,
-    /// The request that each client will retry because its outcome is unknown.
+    /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
-    /// The values and the causal context that each client last saw, by key. The last element is for the simulator's own
-    /// requests.
+    /// The values and the causal context that each client last saw, with one map of keys per client. An extra map at
+    /// the end is for the requests that the simulator itself sends as checks.
     known: Vec<BTreeMap<usize, Known>>,
     open: BTreeMap<Ticket, PendingRequest>,
     tickets: u64,
@@ -105,7 +106,7 @@ impl Clients {
 
     /// Draws a client's pause before its next request, in microseconds.
     pub fn pause(&mut self, plan: &Plan) -> u64 {
-        // Sometimes pause long enough for tombstones to be purged.
+        // In the workload for tombstone GC, a client sometimes pauses long enough for tombstones to be purged.
         let rests = plan.workload == Workload::Tombstones && self.rng.chance(10);
         self.rng.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
     }
@@ -123,7 +124,7 @@ impl Clients {
             return None;
         }
         self.sent += 1;
-        // The retry of a data type operation may go to any node, as it does with gRPC.
+        // A client may send the retry of a CRDT operation to any node, as real gRPC clients do.
         if let Some(mut again) = self.to_retry[client].take_if(|_| self.typed).filter(|again| is_recent(again, sim)) {
             if !alive.contains(&again.node) || self.retries.chance(60) {
                 again.node = self.retries.pick(&alive);
@@ -134,9 +135,9 @@ impl Clients {
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
-        // Send a retry to the coordinator of the first attempt, because only that node knows the request id. CRDT
-        // operations are exempt. In a causal keyspace, the coordinator must not have restarted since. A restarted
-        // coordinator would store the retry as a second sibling.
+        // Send the retry of a put or delete to the coordinator of the first attempt. Only that node remembers the
+        // request id. In a causal keyspace, skip the retry if the coordinator has restarted: the coordinator would
+        // store the retry as a second sibling.
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
@@ -155,7 +156,7 @@ impl Clients {
             Generator { rng: &mut self.rng, keys: &sim.keys, serial: &mut self.serial, known, delete_once };
         let Generated { operation, context, observed } = sim.plan.workload.generate(&mut generator);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // Send deletes through node 1, which this kind of run keeps up to one epoch behind the other nodes.
+        // In runs that test late hints, send deletes through node 1, which lags up to one epoch behind the other nodes.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -334,7 +335,7 @@ fn sent(machine: &Machine, now_us: u64) -> (u64, u64) {
     (now_us, machine.now(now_us).mono_us)
 }
 
-/// Whether an acknowledgement of this request guarantees that the write survives all faults of the run.
+/// Whether an acknowledged write is safe from power cuts: either the write is fsynced, or the run has no power cuts.
 fn is_durable(request: &Request, plan: &Plan) -> bool {
     !plan.loses_power() || request.durability != Some(Durability::Os)
 }
@@ -408,8 +409,8 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // Range reads, scans and watches do not list their keys, so return none. `lists::parts` computes the keys of a
-        // range read or scan.
+        // Range reads, scans and watches name no individual keys, so the result is empty. `lists::parts` computes the
+        // keys that a range read or scan covers.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
     }
 }

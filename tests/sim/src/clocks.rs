@@ -16,7 +16,8 @@ use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 
 const HOUR_MS: u64 = 3_600_000;
-/// How far ahead a faulty wall clock can be. Nodes adopt a peer's clock only if it is at most one day ahead.
+/// The amounts by which a faulty wall clock can be ahead. Nodes adopt a peer's clock only if that clock is at most one
+/// day ahead, so the list has amounts on both sides of this limit.
 const AHEAD_MS: [u64; 4] = [HOUR_MS, 2 * HOUR_MS, 14 * HOUR_MS, 400 * 24 * HOUR_MS];
 
 /// Share of runs in which clocks are set back by hours or days.
@@ -48,15 +49,16 @@ impl SimState {
 }
 
 impl World {
-    /// Returns the sender's clock readings as the receiving node `by` sees them. An injected bug may falsify them.
+    /// Returns the clock readings of an incoming message, as the receiving node `by` sees them. The injected bug
+    /// [`Mutation::AnyClock`] replaces the sender's wall clock with the receiver's.
     pub(crate) fn received_clocks(&self, by: NodeId, clocks: Clocks) -> Clocks {
         let own = self.sim.machine(by).now(self.sim.now_us).wall_ms;
         let blind = self.sim.plan.mutation == Some(Mutation::AnyClock);
         Clocks { wall_ms: if blind { own } else { clocks.wall_ms }, ..clocks }
     }
 
-    /// Sets the wall clocks of one or more machines ahead, starting with the machine `first`. Schedules the correction
-    /// of the clocks for `lasts` microseconds later. With a chance of 50 %, all nodes also restart then.
+    /// Sets the wall clocks of one or more machines ahead, starting with the machine `first`. The clocks are corrected
+    /// `lasts` microseconds later. In half of the cases, all nodes restart at the time of the correction.
     pub(crate) fn set_ahead(&mut self, first: NodeId, lasts: u64, number: u64) {
         let machines = self.sim.plan.machines();
         let count = [1, 1, machines / 2 + 1, machines][number as usize % 4];

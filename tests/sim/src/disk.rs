@@ -37,7 +37,8 @@ pub struct Disk {
 #[derive(Debug, Default)]
 struct DiskState {
     rows: [Rows; Table::ALL.len()],
-    /// The synced value of each key that changed since the last fsync. A power cut restores these values.
+    /// For each key that changed since the last fsync, the value that the key had at that fsync. A power cut restores
+    /// these values.
     unsynced: [BTreeMap<Bytes, Option<Bytes>>; Table::ALL.len()],
     fault: DiskFault,
     /// The store stopped after a failed fsync.
@@ -171,7 +172,8 @@ impl Disk {
         self.state().meta_cache = None;
     }
 
-    /// Discards all unsynced writes. The metadata cache stays until [`Disk::drop_cache`] is called.
+    /// Simulates a power cut: discards all unsynced writes. Does not clear the in-memory cache of record metadata;
+    /// [`Disk::drop_cache`] does that.
     pub fn lose_power(&self) {
         let mut state = self.state();
         for table in Table::ALL {
@@ -204,7 +206,7 @@ impl Disk {
         let state = self.state();
         let (rows, unsynced) = (&state.rows[Table::Hints as usize], &state.unsynced[Table::Hints as usize]);
         let lasts = |key: &&Bytes| !synced || !matches!(unsynced.get(*key), Some(None));
-        // A power cut restores the hints whose deletion is not synced.
+        // A deleted hint reappears after a power cut if the deletion was not fsynced.
         let back = unsynced.iter().filter(|(_, before)| synced && before.is_some()).map(|(key, _)| key);
         rows.keys().filter(lasts).chain(back).filter_map(|key| HintId::from_engine_key(key)).collect()
     }

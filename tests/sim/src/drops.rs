@@ -46,8 +46,9 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Pick the keyspace id for late writes: that of the newest temporary keyspace, even if it was dropped. Until a
-        // temporary keyspace exists, the newest id is that of the main keyspace, and must not be used.
+        // Find the id of the newest temporary keyspace, even if that keyspace was dropped. Delayed writes use this id.
+        // Before the first temporary keyspace is created, the newest id belongs to the main keyspace and must not be
+        // used.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -70,8 +71,8 @@ impl World {
         }
     }
 
-    /// Drops the temporary keyspace and recreates it with the same name. In half of the cases, one node lags behind the
-    /// epoch log.
+    /// Drops the temporary keyspace and recreates it with the same name. In half of the cases, one node receives these
+    /// changes late.
     fn recreate_temp(&mut self, number: u64) {
         let plan = &self.sim.plan;
         let (lagging, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.sim.now_us + 3 * plan.every_us);

@@ -85,7 +85,7 @@ faults! {
     SetBack, "set-back";
     /// All processes crash at once, and restart in random order.
     Restart, "restart";
-    /// An operator creates and drops another keyspace.
+    /// An operator creates and drops a temporary keyspace, which is separate from the workload's keyspace.
     Drop, "drop";
     /// Administrators change users, roles and tokens.
     Access, "access";

@@ -23,14 +23,15 @@ pub struct Event {
     pub action: Action,
     /// When the client first sent the request, before any retry.
     pub began: TimeUs,
-    /// The time at which the client received a binding success reply, or `None` if it received none. A write without
-    /// such a reply may take effect at any later time, or never.
+    /// When the client received a success reply, or `None` if it received none. Also `None` for a write that needed
+    /// hints to reach W, or that a power cut could undo. A write with `None` may take effect at any later time, or
+    /// never.
     pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub observed: Observed,
 }
 
-/// The values that a client has seen.
+/// The values of one key that a client has read or written.
 pub type Observed = BTreeSet<u64>;
 
 /// All operations of the clients in a run.

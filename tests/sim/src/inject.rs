@@ -205,9 +205,9 @@ impl World {
         self.propose(Entry::AlterKeyspace { keyspace });
     }
 
-    /// Returns a request that declares the member `gone` dead. The data of a dead member counts as lost. At least one
-    /// of a write's W copies must survive, so a run declares at most one member dead. A run with disk corruption
-    /// declares no member dead.
+    /// Returns a request that declares the member `gone` dead, which loses that member's data. A run declares at most
+    /// one member dead, so that at least one of each write's W copies survives. A run with disk corruption declares no
+    /// member dead.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
         let faults = self.sim.plan.faults;
         let node = gone.filter(|_| !self.sim.node_lost && !faults.has(Fault::BitFlip))?;

@@ -163,8 +163,8 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a disk job of a partition move. Often delays the job if it deletes the old owner's copy of the partition.
-    /// Only runs that test tombstone GC or have two keyspaces get this delay.
+    /// Runs a disk job of a partition move. A job that deletes the old owner's copy of the partition is often delayed
+    /// first. The delay applies only in runs that test tombstone GC or have two keyspaces.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });

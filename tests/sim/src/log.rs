@@ -50,7 +50,8 @@ impl Log {
         self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NONE, |keyspace| keyspace.resolver_hash)
     }
 
-    /// Returns the entry that switches [`KEYSPACE`] to the other version of its plugin.
+    /// Returns the log entry that upgrades or rolls back the plugin of the workload's keyspace, [`KEYSPACE`]. Each mock
+    /// plugin has two versions.
     #[must_use]
     pub fn upgrade(&self) -> Entry {
         let mut keyspace = self.state.keyspaces[&KEYSPACE].clone();
@@ -63,7 +64,7 @@ impl Log {
     }
 }
 
-/// Returns the entry with which a process joins or rejoins the cluster.
+/// Returns the metadata log entry that a node proposes at each start, to join or rejoin the cluster.
 #[must_use]
 pub fn open(node: NodeId, boot_id: u128) -> Entry {
     let at = |port: u64| format!("node-{}.test:{port}", node.0);
@@ -174,8 +175,10 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     Arc::new(state)
 }
 
-/// Returns the progress of membership changes, as (number of changes, a change is active, the active change is in its
-/// final phase).
+/// Returns the progress of changes to the ring or to replication settings, as a tuple of:
+/// - the number of changes that have begun
+/// - whether a change is active
+/// - whether the active change is in its final phase
 fn step(state: &State) -> (u64, bool, bool) {
     let closing = state.change.as_ref().is_some_and(|change| change.closing.is_some());
     (state.changes, state.change.is_some(), closing)
@@ -233,7 +236,8 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // Drop the join entry of a node that restarted while the Raft log had no majority.
+        // Ignore a node's proposal to join if the node has restarted since making the proposal. This applies only once
+        // the Raft log has stalled, or the simulator has skipped time.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -248,7 +252,7 @@ impl World {
         let request = if let Entry::Change { request, .. } = &entry { Some(request) } else { None };
         if let Some(ChangeRequest::Leave { node, dead: true } | ChangeRequest::Replace { gone: node, .. }) = request {
             self.sim.node_lost &= accepted;
-            // 30 % of the nodes that are declared dead keep running.
+            // Stop a node that was declared dead in 70 % of the cases. Otherwise the node keeps running.
             if accepted && self.sim.plan.away_us == 0 && self.node_rng.chance(70) {
                 self.retire(*node);
             }
@@ -294,8 +298,9 @@ impl World {
             let fsyncs = machine.disk.fsyncs();
             machine.unsynced.retain(|(then, ..)| *then == fsyncs);
             machine.unsynced.push((fsyncs, Arc::clone(&machine.state), machine.applied));
-            // Applying a log entry is deterministic, so most nodes reuse the precomputed cluster state. Only node 1
-            // applies the entry itself, and an invariant compares the two results.
+            // Applying a log entry is deterministic, so most nodes copy the resulting cluster state from the
+            // simulator's log. Only node 1 applies the entry itself. An invariant checks that node 1 reaches the same
+            // state as the other nodes.
             if id != NodeId(1) {
                 machine.state = then;
             } else if !gap {

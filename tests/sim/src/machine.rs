@@ -47,9 +47,9 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// Earlier cluster states of this node, kept to simulate a power cut. A power cut restores the state that was
-    /// current at the last fsync. Each entry is (fsync count, state, log position). The count is the disk's number of
-    /// fsyncs at the time when the state was replaced.
+    /// Earlier cluster states of this node. After a power cut, the node returns to the state that it had at the last
+    /// fsync. Each entry is (the disk's number of fsyncs when the state was replaced, the state, the state's position
+    /// in the metadata log).
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
@@ -57,9 +57,9 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
-    /// The epoch up to which [`Mutation::PurgeEarly`] has purged tombstones.
+    /// The epoch up to which the injected bug [`Mutation::PurgeEarly`] has purged tombstones.
     pub purged_early: Epoch,
-    /// A group commit is scheduled.
+    /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
     /// The node is about to crash, and sends no more messages.
     pub dying: bool,
@@ -221,16 +221,16 @@ impl World {
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);
-        // The node starts from its stored cluster state and catches up with the metadata log. The log then grants it a
-        // new incarnation (start number).
+        // The node starts from its stored cluster state and catches up with the metadata log. The node also proposes to
+        // rejoin the cluster, which gives the node a new incarnation (start number).
         let upto = self.sim.log.entries.len();
         let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
         self.propose(log::open(id, boot_id));
     }
 
-    /// Loads a node's anti-entropy hashes, and the keys of restored records that anti-entropy must still compare.
-    /// Returns false if the disk fails.
+    /// Loads a node's anti-entropy hashes from its disk. Also loads the keys of records that were restored after
+    /// corruption, and that anti-entropy must still compare. Returns false if the disk fails.
     pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);

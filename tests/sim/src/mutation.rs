@@ -43,8 +43,8 @@ mutations! {
     RefusalAsAck, "refusal-as-ack";
     /// Bug: replicas treat client writes like repairs, so they never refuse a stale timestamp.
     NoFreshMark, "no-fresh-mark";
-    /// Bug: a write's timestamp is not marked as final after a majority has stored the write. A replica can then refuse
-    /// the write as stale, and the coordinator assigns a new timestamp.
+    /// Bug: the coordinator does not mark a write's timestamp as final after a majority of replicas has stored the
+    /// write. A replica can then refuse the write as stale, and the coordinator retries with a new timestamp.
     OrderForgotten, "order-forgotten";
     /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
@@ -94,8 +94,8 @@ mutations! {
     UnionQuorum, "union-quorum";
     /// Bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// Bug: a new replica finishes fetching a moved partition too early. The old replica that serves the data does not
-    /// know of the move yet.
+    /// Bug: a new replica fetches a moving partition from an old replica that has not learned of the move yet. The new
+    /// replica therefore finishes too early.
     DeadSession, "dead-session";
     /// Bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
@@ -206,8 +206,8 @@ impl World {
         }
     }
 
-    /// Prepares the injected bug [`Mutation::NothingSubtracted`]. Returns the version metadata of each record that the
-    /// writes in `group` are about to change.
+    /// Returns the version metadata of each record that the writes in `group` are about to change. Only the injected
+    /// bug [`Mutation::NothingSubtracted`] needs this metadata, so the result is empty in other runs.
     pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
         if self.sim.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
@@ -217,8 +217,8 @@ impl World {
         keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
-    /// Injects the bug [`Mutation::NothingSubtracted`]. A commit removes overwritten versions from the anti-entropy
-    /// hashes, and this function adds these versions back.
+    /// Injects the bug [`Mutation::NothingSubtracted`]: adds overwritten versions back to the anti-entropy hashes,
+    /// after a commit has correctly removed them.
     pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
         if before.is_empty() {
             return;
@@ -233,8 +233,8 @@ impl World {
         machine.digests.finish(done.is_ok());
     }
 
-    /// For [`Mutation::CopiesAtOnce`]: makes a pending change of N, R and W take effect immediately in a node's cluster
-    /// state.
+    /// Injects the bug [`Mutation::CopiesAtOnce`]: makes a pending change of N, R and W take effect immediately in a
+    /// node's cluster state.
     pub(crate) fn copy_at_once(&self, state: &mut Arc<State>) {
         let begun = state.change.iter().flat_map(|change| change.copies.clone()).collect::<Vec<_>>();
         if self.sim.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
@@ -260,7 +260,8 @@ impl World {
         Arc::make_mut(state).ring = other.ok();
     }
 
-    /// Applies the deliberate bugs that change a write job. Most of them concern data type operations.
+    /// Injects the run's deliberate bug into a disk write, if the bug affects disk writes. Most such bugs concern CRDT
+    /// operations.
     pub(crate) fn mutate_write(&mut self, id: NodeId, job: &mut WriteJob) {
         let joined = self.sim.plan.workload.is_joined();
         if joined && self.sim.plan.mutation == Some(Mutation::JoinNewTimestamp) {
@@ -294,8 +295,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // The injected bug applies a retried CRDT operation again. The retry's disk job lacks the operation, so
-                // use the last operation that this node ran.
+                // The injected bug `ApplyAgain` applies a retried CRDT operation a second time. The retry's disk job
+                // does not contain the operation, so use the last operation that this node ran.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

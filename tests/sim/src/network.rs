@@ -48,13 +48,14 @@ pub struct Stream {
     /// The connection broke, and the sender has not been notified yet. The sender does not reconnect before the
     /// notification.
     pub breaking: bool,
-    /// Counts the reconnects between two nodes. Messages that were sent before the latest reconnect are dropped.
+    /// The number of the current connection between two nodes. A message that was sent on an earlier connection is
+    /// dropped.
     pub connection: u32,
     /// When the most recently sent message arrives. Later messages never arrive earlier, which keeps them in order.
     pub last_arrival: u64,
     /// The number of active faults that cut this link.
     pub cuts: u32,
-    /// Extra delay while the link is slow.
+    /// The extra delay of each message while a fault slows this network link, in microseconds.
     pub slow_us: u64,
     /// The messages that were sent while the network link was cut, and that wait for the cut to end.
     pub held: Vec<(Clocks, Frame)>,
@@ -276,8 +277,8 @@ impl World {
         }
     }
 
-    /// Returns a node on the other side of a partition move from the node `one`. That is a new owner if `one` loses the
-    /// partition, and an old owner if `one` gains it. Uses the cluster state of `coordinator`.
+    /// Returns an owner of a moving partition whose role is opposite to that of the node `one`. If `one` loses the
+    /// partition, returns a node that gains it, and vice versa. Uses the cluster state of `coordinator`.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

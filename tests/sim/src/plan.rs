@@ -70,14 +70,14 @@ pub struct Plan {
     /// The maximum duration of a fault.
     pub lasting_us: u64,
     pub workload: Workload,
-    /// Each key is written and deleted about once, and all deletes go through node 1.
+    /// Whether the run tests late hints: each key is written and deleted about once, and all deletes go through node 1.
     pub delete_once: bool,
     /// Whether half of the keys are in a second keyspace, which has its own replication factor. The keys of both
     /// keyspaces fall into the same partitions.
     pub neighbour: bool,
     /// Clients also send range reads and scans.
     pub lists: bool,
-    /// Some clients watch keys.
+    /// Whether some clients watch keys for changes.
     pub watched: bool,
     pub keys: u64,
     pub clients: usize,
@@ -99,7 +99,7 @@ pub struct Plan {
     pub idle_us: u64,
     /// The duration of one long planned outage of a node, or 0 if the run has none.
     pub away_us: u64,
-    /// The maximum clock skew.
+    /// The largest initial offset of a node's wall clock from the simulator's global clock.
     pub skew_ms: u64,
     pub limits: Limits,
     pub gossip: GossipSettings,
@@ -245,8 +245,8 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes the epoch advance while clients send requests, so that tombstone GC runs under faults. An epoch lasts long
-    /// enough for the nodes to learn of it. Some runs also switch a node off for days.
+    /// Makes the cluster's epoch advance while clients send requests, so that tombstone GC runs under faults. An epoch
+    /// lasts at least twice the delay of the metadata log. Some runs also switch a node off for days.
     fn epochs(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::EPOCHS);
         self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -300,9 +300,9 @@ impl Plan {
         self.late_hints()
     }
 
-    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a few epochs, and its
-    /// hints arrive many epochs later. Meanwhile, each key is deleted once. The coordinator of the deletes is one epoch
-    /// behind.
+    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a few epochs, and the
+    /// hints for that node arrive many epochs later. Meanwhile, each key is deleted once, through a coordinator that
+    /// lags one epoch behind the other nodes.
     fn late_hints(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -356,7 +356,7 @@ impl Plan {
         self
     }
 
-    /// Enables changes of the replication factor in some seeds.
+    /// Enables changes of the replication factor in some simulation runs.
     fn copies(mut self) -> Self {
         if Rng::new(self.seed, part::COPIES).chance(COPIES_PERCENT) {
             self.faults = self.faults.with(Fault::Copies);
@@ -375,7 +375,7 @@ impl Plan {
         self
     }
 
-    /// Enables upgrades and rollbacks of the keyspace's plugin in some seeds.
+    /// Enables upgrades and rollbacks of the keyspace's plugin in some simulation runs.
     fn upgrade(mut self) -> Self {
         if Rng::new(self.seed, part::UPGRADE).chance(UPGRADE_PERCENT) {
             self.faults = self.faults.with(Fault::Upgrade);
@@ -465,8 +465,8 @@ impl Plan {
             durability: Durability::Sync,
             weak_percent: 0,
             sloppy_percent: 0,
-            // Always crash nodes in this plan, because a crashed coordinator loses the hints that it has not stored
-            // yet.
+            // Always enable node crashes, to test lost hints: a crashed coordinator loses the hints that it has not
+            // stored yet.
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,
@@ -537,8 +537,8 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // Let nodes remember the default number of request ids. If a node forgot the id of a write, a retry of that
-            // write would create a second sibling.
+            // Restore the default capacity of each node's table of request ids, which deduplicates retries. If a node
+            // forgot the id of a write, a retry of that write would create a second sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

@@ -12,16 +12,17 @@ use std::collections::BTreeSet;
 
 /// The last-write-wins resolver.
 pub const LWW_PLUGIN: ResolverHash = ResolverHash([1; 32]);
-/// The resolver that keeps all siblings.
+/// The hash of the mock resolver that keeps all siblings.
 pub const KEEP_PLUGIN: ResolverHash = ResolverHash([2; 32]);
 
 /// The resolver that merges on reads. The merged value is the concatenation of all siblings.
 pub const UNION_PLUGIN: ResolverHash = ResolverHash([5; 32]);
-/// The resolver that merges on writes. The merged value is the sorted set of all numbers, and a delete is permanent.
+/// The hash of the mock resolver that merges on writes. Test values are numbers, and the merged value is their sorted
+/// union. A deleted key stays deleted.
 pub const JOIN_PLUGIN: ResolverHash = ResolverHash([6; 32]);
 
-/// The hash of the mock shadow plugin, which runs beside the real plugin only for comparison, and so may return
-/// anything.
+/// The hash of the mock shadow plugin. A shadow runs beside the real plugin only for comparison, so a shadow's wrong
+/// results must do no harm.
 pub const SHADOW_PLUGIN: ResolverHash = ResolverHash([9; 32]);
 /// What the mock shadow (trial) plugin returns from every CRDT call.
 const SHADOW_OUTPUT: Bytes = Bytes::from_static(b"rival");
@@ -32,12 +33,12 @@ pub const fn other_version(plugin: ResolverHash) -> ResolverHash {
     ResolverHash([plugin.0[0] ^ VERSION_BIT; 32])
 }
 
-/// The hash of a plugin's first version.
+/// Given the hash of either version of a mock plugin, returns the hash of version one.
 const fn first_version(plugin: ResolverHash) -> ResolverHash {
     ResolverHash([plugin.0[0] & !VERSION_BIT; 32])
 }
 
-/// The bit that distinguishes the hashes of a plugin's two versions.
+/// Each mock plugin has two versions. This bit distinguishes their hashes.
 const VERSION_BIT: u8 = 0x80;
 
 /// The mock plugins of one simulated node. Each variant is one way to work or to fail.
@@ -132,8 +133,10 @@ impl MockPlugins {
     /// Returns whether `data_type` is the shadow (trial) plugin.
     ///
     /// # Errors
-    /// If an injected fault makes the CRDT call fail. The faults `Trap` and `Budget` affect every plugin. The fault
-    /// `Wrong` causes no error. The other faults simulate invalid resolver results, and affect only the shadow plugin.
+    /// If the node's injected plugin fault makes a CRDT call fail:
+    /// - `Trap` and `Budget` make the calls of every plugin fail.
+    /// - `Wrong` makes no call fail.
+    /// - In all other states, only the calls of the shadow plugin fail.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

@@ -118,8 +118,9 @@ fn load(world: &mut World) {
 /// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.heal();
-    // Wait until failures are detected, nodes have reconnected, and pending requests have timed out. Do not wait for
-    // time to catch up with clocks that were ahead: new writes get higher timestamps anyway.
+    // Wait until failures are detected, nodes have reconnected, and pending requests have timed out. Clocks that were
+    // ahead may have left timestamps in the future. There is no need to wait for those times, because new writes get
+    // higher timestamps anyway.
     let recovery_ms = DEADLINE_MS + world.sim.plan.gossip.announce_period_ms;
     world.advance((recovery_ms + 500) * MS);
     let moves = world.sim.plan.moves();
@@ -151,7 +152,7 @@ fn liveness(world: &mut World) {
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
             world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
             world.advance(20 * MS);
-            // In a causal keyspace, the write carries the context of the preceding read.
+            // In a causal keyspace, send the put with the causal context that the read above returned.
             let Known { context, observed } = world.clients.known(i);
             let put = Request { context, ..Request::new(workload.write(key.clone(), value)) };
             let observed = if workload.is_typed() { Vec::new() } else { vec![observed] };
@@ -177,7 +178,8 @@ fn liveness(world: &mut World) {
     }
 }
 
-/// The time limit for tombstone GC to purge the tombstones of epoch E. The time starts when epoch E + 2 begins.
+/// The time limit for tombstone GC to purge the tombstones of an epoch. The time counts from the start of the second
+/// epoch after that one.
 const GC_MS_MAX: u64 = 30_000;
 
 /// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their
@@ -188,7 +190,7 @@ fn await_gc(world: &mut World) {
         world.advance(100 * MS);
     }
     world.sim.gc_goal = Some(goal);
-    // Give tombstone GC more time in runs with long retry intervals.
+    // Give tombstone GC more time in runs in which nodes wait long before they retry background work.
     let gc_ms_max = GC_MS_MAX.max(50 * world.sim.plan.limits.move_retry_ms);
     let until = world.sim.now_us + gc_ms_max * MS;
     while world.sim.pending_gc().is_some() && world.violation.is_none() && world.sim.now_us < until {

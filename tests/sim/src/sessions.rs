@@ -39,19 +39,19 @@ struct SessionClient {
     token: Session,
     /// The most recently used keys, newest first, each with the latest timestamp that the client has seen.
     recent: Vec<(Key, Hlc)>,
-    /// The client's writes that a quorum of owners has stored durably.
+    /// For each key, the timestamp of this client's latest write that a quorum of owners has stored durably.
     durable: BTreeMap<Key, Hlc>,
 }
 
-/// A read with a session token.
+/// A read that tests the guarantees of a client's session token.
 #[derive(Clone, Debug)]
 pub struct SessionRead {
     client: usize,
     pub key: Key,
-    /// The lowest timestamp that the read may return.
+    /// The session guarantees that the read returns a version with at least this timestamp.
     pub promised: Hlc,
-    /// Whether tombstone GC may have purged the oldest version that the session accepts. True if every node's GC
-    /// watermark had reached that version's timestamp when the read began.
+    /// Whether tombstone GC may have purged the version that the session guarantees. True if every node's GC watermark
+    /// had reached the timestamp `promised` when the read began.
     pub below_watermark: bool,
 }
 
@@ -98,7 +98,8 @@ impl SessionClient {
 }
 
 impl World {
-    /// Records a reply in the client's session, and starts a read with the session's token.
+    /// Records a reply in the client's read-your-writes session. Then sends a read with R = 1 to test the session's
+    /// token.
     pub(crate) fn continue_session(&mut self, pending: &PendingRequest, answers: &[(usize, Reply)]) {
         let (sim, Sessions { rng, clients, reads }) = (&self.sim, &mut self.sessions);
         let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };

@@ -43,21 +43,22 @@ pub struct SimState {
     pub waiting: usize,
     /// The number of watching clients that failed to catch up within the time limit after the faults ended.
     pub watchers_behind: usize,
-    /// A member was declared dead, so the data on its disk counts as lost.
+    /// Whether a member has been declared dead in this run. The data on that member's disk counts as lost.
     pub node_lost: bool,
-    /// The clocks of several machines have been far ahead. Some nodes may not have noticed the correction.
+    /// Whether the wall clocks of two or more machines have been far ahead at some time in this run. Some nodes may not
+    /// have noticed that such a clock was corrected.
     pub many_ahead: bool,
-    /// The lowest W that a keyspace of the workload has had.
+    /// The lowest write quorum W that any of the workload's keyspaces has had in this run.
     pub w_min: u8,
     /// The total idle time that the simulator jumped over, which `now_us` includes.
     pub skipped_us: u64,
-    /// The timestamp of the latest purged tombstone, by index into `keys`.
+    /// For each key, the timestamp of its latest purged tombstone. Keys are given as indexes into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
     /// The goal of tombstone GC at the end of the run: GC must reach this epoch in every partition.
     pub gc_goal: Option<Epoch>,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
-    /// The time at which the final reads of every key through every node began; `u64::MAX` until then.
+    /// When the run's final check began, which reads every key through every node; `u64::MAX` until then.
     pub final_reads_us: u64,
 }
 
@@ -89,8 +90,7 @@ impl SimState {
 
     /// Checks that all requested membership changes and all moves are complete on every node.
     ///
-    /// # Errors
-    /// Describes the change or the node that is still pending.
+    /// Describes the pending membership change, or the node that has not finished its partition moves.
     pub fn check_stable(&self) -> Result<(), String> {
         let state = &self.log.state;
         if state.change.is_some() || state.has_pending_requests() || !state.wanted.is_empty() {

@@ -112,13 +112,13 @@ impl World {
         }
     }
 
-    /// For [`Mutation::EpochAlone`]: selects the tombstones to purge by their epoch alone, whatever their timestamps
-    /// are.
+    /// Injects the bug [`Mutation::EpochAlone`]: selects the tombstones to purge by their epoch alone, and ignores
+    /// their timestamps.
     fn purge_by_epoch(&mut self, id: NodeId, purge: &Purge) -> GcOutcome {
         let blind = Purge { watermark: Watermark { clock: Hlc(u64::MAX), ..purge.watermark }, ..purge.clone() };
         let outcome = self.gc_work(id, &GcWork::Purge(blind));
-        // The injected bug only changes which tombstones are purged. So store the correct GC watermark as the progress
-        // of the purge.
+        // The bug `EpochAlone` must only change which tombstones are purged. The purge ran with a falsified GC
+        // watermark, so store the correct watermark afterwards.
         let mark = vec![tombstones::mark(purge.partition, purge.watermark)];
         if matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(mark, Durability::Os);

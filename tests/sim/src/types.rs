@@ -1,8 +1,9 @@
-//! Native mocks of two CRDTs: a counter that lists the operations that it counted, and an observed-remove set. Their
-//! views reveal more than those of the real plugins, so the invariants can check each operation.
+//! Native mocks of two CRDTs: a counter and an observed-remove set. Reads of the mocks reveal more than reads of the
+//! real plugins, so the invariants can check each operation. For example, the counter lists all its increments.
 //!
-//! Both rely on a guarantee of the host: a state contains all earlier operations of the same actor. The counter merges
-//! by keeping each actor's longer list. The set treats an add that a state has seen, but does not contain, as removed.
+//! An actor is one incarnation of a node. Both mocks rely on a guarantee of the host: the state that an actor updates
+//! contains all earlier operations of that actor. The counter merges by keeping each actor's longer list of increments.
+//! The set treats an element as removed if a state has seen the element's addition but lacks the element.
 
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
@@ -60,7 +61,8 @@ pub fn join(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> 
     if plugin == COUNTER_PLUGIN { Ok(Counter::join(states)?.bytes()) } else { Ok(Set::join(states)?.bytes()) }
 }
 
-/// Merges `states`, and returns the increments of a counter or the elements of a set. Each takes eight bytes.
+/// Merges the CRDT `states`, and returns the increments of a counter or the elements of a set. Each increment or
+/// element is encoded in eight bytes.
 ///
 /// # Errors
 /// If a state is malformed.

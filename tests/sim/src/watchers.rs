@@ -55,7 +55,7 @@ pub(crate) struct Watcher {
     /// The polling progress of each watched partition.
     partitions: Vec<Progress>,
     last_ticket: Ticket,
-    /// The cursors in the last resume token that reached the client.
+    /// The position in each watched partition, according to the last resume token that reached the client.
     token: Vec<Poll>,
     /// The client's local copy of the watched records, by storage key.
     copy: BTreeMap<Vec<u8>, Listed>,
@@ -67,7 +67,7 @@ struct Progress {
     /// The request number of the poll that is scheduled or in flight. Answers to other polls are ignored.
     ticket: Option<Ticket>,
     sent_us: u64,
-    /// When the watching client sent its latest poll that returned all outstanding changes.
+    /// When the watching client was last up to date: the send time of its latest poll that left no changes outstanding.
     current_us: u64,
 }
 

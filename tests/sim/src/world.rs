@@ -93,7 +93,7 @@ pub(crate) enum Event {
     Epoch,
     /// All clocks skip this many microseconds, in which nothing happens.
     SkipTime(u64),
-    /// One machine is switched off for [`Plan::away_us`].
+    /// One machine is switched off for a long time, [`Plan::away_us`] microseconds.
     Away,
     /// Cuts a network link in one direction. The fields are the sender, the receiver, the duration in microseconds, and
     /// a random number that decides whether the connection breaks.
@@ -101,7 +101,7 @@ pub(crate) enum Event {
     FaultEnd(FaultEnd),
 }
 
-/// An event for one process. The event is dropped if the process has crashed in the meantime.
+/// A scheduled event for one node's process. The event is dropped if that process crashes before the event is due.
 #[derive(Debug)]
 pub(crate) enum Local {
     Commit,
@@ -489,8 +489,8 @@ impl World {
         }
     }
 
-    /// Crashes a simulated node shortly after `delay`, as a real node exits after a fatal storage error. Earlier
-    /// replies may still be sent.
+    /// Crashes a simulated node after `delay` microseconds plus up to 5 ms, as a real node exits after a fatal storage
+    /// error. Until the crash, the node may still send replies.
     pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
         let after = self.rng.between(delay, delay + 5 * MS);
         self.local(id, after, Local::Die);

@@ -32,15 +32,16 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Skip the write if a power cut or tombstone GC may have removed it. A node may still acknowledge a retry
-            // of the removed write.
+            // Do not check an acknowledged write that a power cut or tombstone GC may have removed. A node may
+            // acknowledge a retry of such a write without storing the write again.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // Count a replica as storing the write if the simulator has corrupted that replica's record.
+                // A replica whose record the simulator corrupted may have lost the write, so count that replica as
+                // storing the write.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }

@@ -1,7 +1,7 @@
 //! Checks that a dot (the unique id of a version) always identifies the same value with the same timestamp.
 //!
-//! Keyspaces that keep siblings differ in two ways. A dot is unique only within one key. Also, a write may keep its dot
-//! but get a new timestamp.
+//! The check is weaker for keyspaces that keep siblings. There, a dot needs to be unique only within one key, and a
+//! write may keep its dot but get a new timestamp.
 
 use super::{Invariant, Verdict, write_of};
 use crate::sim_state::SimState;

@@ -43,7 +43,7 @@ impl Invariant for Handover {
         // hint repeatedly.
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
-            // Skip a write that was later deleted, if tombstone GC has already removed the tombstone.
+            // No replica needs to store a write that was later deleted, once GC has purged the tombstone.
             if sim.is_purged(*key, *written) {
                 continue;
             }

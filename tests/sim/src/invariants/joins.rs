@@ -41,8 +41,8 @@ impl Invariant for Joins {
                 let wrong = wrong(&events, &shown, (read.began, ended), read.began < lenient_until);
                 wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
             }
-            // Skip runs with very short disk queues: they also reject anti-entropy work, so the replicas may not
-            // converge.
+            // Do not compare the replicas in runs with very short disk queues. A full queue also rejects anti-entropy
+            // work, so the replicas may not converge.
             if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
                 equal(sim, key, &events)?;
             }
@@ -68,8 +68,8 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 /// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // Once a delete has begun, a read may return nothing. While the resolver plugin fails, the read may also return
-    // values written after the delete. These values remain as siblings of the tombstone.
+    // Once a delete of the key has begun, an empty read is valid. If the resolver plugin may be failing, any read is
+    // then valid: values that were written after the delete remain as siblings of the tombstone.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

@@ -165,8 +165,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// Extracts the write from an effect that sends or stores one. Returns (key, version, flag). The flag is true for a
-/// client's write, and false for a repair.
+/// Extracts the write from a node's output (effect), if that output sends a write to a peer or to the disk. Returns
+/// (key, version, flag). The flag is true for a client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
@@ -175,9 +175,10 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether `record` contains or supersedes a write. If the write has a causal `context`, the record's context must
-/// include it. Otherwise the record's timestamp must be at least `written`. In keyspaces that merge values on writes, a
-/// delete is permanent, so a tombstone supersedes every write.
+/// Whether `record` contains or supersedes the write with the timestamp `written`.
+/// - For a causal write, the record's causal context must include the write's `context`.
+/// - For other writes, the record's timestamp must be at least `written`.
+/// - In keyspaces that merge values on writes, any tombstone is also enough, because a delete is permanent there.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

@@ -1,8 +1,8 @@
 //! Checks that a write's timestamp is final once the coordinator knows that a majority of the replicas stored the
 //! write.
 //!
-//! A client may have read and replaced the value by then. A new timestamp would resurrect the value over the
-//! acknowledged replacement.
+//! By then, a client may have read the value and overwritten it. If the first write got a new timestamp, its value
+//! would win over the acknowledged overwrite.
 //!
 //! Causal keyspaces are exempt, because timestamps do not order their writes. Writes during a partition move or an
 //! epoch change are also exempt: the coordinator resends them to other replicas with a new timestamp.
@@ -20,11 +20,12 @@ use mks_logic::protocol::job::{Done, Job, JobId, Outcome};
 use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Identifies a write: the coordinator, its boot id, the key index, and the unique value.
+/// Identifies a write, as (coordinator, id of the coordinator's process, index of the key, written value). Written
+/// values are unique.
 type Write = (NodeId, u128, usize, u64);
 
-/// The id that links a replica's acknowledgement to its write. A remote write has a message tag, and a local write has
-/// a disk job id.
+/// Matches a replica's acknowledgement to the write that it acknowledges. The id is a message tag for a remote replica,
+/// and a disk job id for the coordinator's own replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum AckId {
     Peer(Tag),
@@ -130,9 +131,9 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged. The
-    /// coordinator ignores any later acknowledgements. Writes that reached a majority stay tracked, to check that a
-    /// retry keeps their timestamp.
+    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged, because the
+    /// coordinator ignores later acknowledgements. A write that reached a majority stays tracked, to check that a retry
+    /// of the write keeps the timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

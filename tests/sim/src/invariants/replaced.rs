@@ -1,7 +1,7 @@
-//! Checks the reuse of keyspace names.
+//! Checks that a dropped keyspace's name can be safely reused for a new keyspace.
 //!
-//! - No member acknowledges a write to a dropped keyspace whose name was reused before the write began.
-//! - After recovery, every running member has confirmed each drop, so none of them blocks the reuse of a name.
+//! - A write to the dropped keyspace is never acknowledged if the write began after the name was reused.
+//! - After recovery, every running member has confirmed each drop. A missing confirmation would block the name's reuse.
 
 use super::{Invariant, Verdict};
 use crate::drops::{NAME, is_temp_write};

@@ -13,8 +13,8 @@ use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
-/// The permissions to test. Each entry is (right, keyspace name, grants). Each of the grants must allow the right on
-/// the keyspace.
+/// The permissions to test. Each entry is (right, keyspace name, grants). A node must allow the right on the keyspace
+/// exactly if the caller has one of the listed grants.
 const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),
@@ -102,7 +102,7 @@ pub(super) struct Rights {
     /// The expected users, roles and grants after each entry of the cluster's metadata log.
     models: Vec<Model>,
     revision: u64,
-    /// All user logins that were valid at some point of the run.
+    /// Every login credential that was valid at some point of the run, as (user name, version of the user's record).
     logins: BTreeSet<(String, u64)>,
 }
 

@@ -16,8 +16,8 @@ impl Invariant for Sessions {
     }
 
     fn read_in_session(&mut self, sim: &SimState, read: &SessionRead, reply: &Reply) -> Verdict {
-        // Exempt versions that are old enough for tombstone GC to have purged them. The invariant `tombstone-gc` checks
-        // those.
+        // A read may miss a version that the session has seen, if tombstone GC may have purged that version. The
+        // invariant `tombstone-gc` checks that such purges are safe.
         let below_watermark = read.promised <= sim.log.state.watermark(read.key.place(PARTITION_BITS).partition).clock;
         match reply {
             Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {

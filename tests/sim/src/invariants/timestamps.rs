@@ -31,7 +31,8 @@ impl Invariant for Timestamps {
 
     fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
-            // A node may delete a partition that it no longer owns.
+            // Forget the recorded timestamps of a partition when a node deletes its copy after the partition has moved
+            // away.
             if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
                 self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
             }

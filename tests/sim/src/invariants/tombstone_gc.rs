@@ -18,10 +18,10 @@ use mks_logic::protocol::job::WriteJob;
 #[derive(Debug, Default)]
 pub(super) struct TombstoneGc;
 
-/// Whether `record` holds a deleted value but lacks the tombstone. `timestamp` is the time of the delete.
+/// Whether `record` holds a value from before the delete at `timestamp`, without that delete's tombstone.
 ///
-/// After a resolver failure, a record may hold both the value and the tombstone. Such a record is safe, because GC
-/// purges both together.
+/// After a resolver failure, a record may hold both the deleted value and the tombstone. Such a record is safe, because
+/// tombstone GC purges the value and the tombstone together.
 fn has_superseded(record: &Record, timestamp: Hlc) -> bool {
     let versions = record.versions();
     versions.iter().any(|version| version.written < timestamp && !version.is_tombstone())

@@ -39,12 +39,12 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The deletes of a key, sorted by start time. Each entry is (start time, time by which all deletes up to this one
-    /// had ended). The second field is `None` if any of these deletes is unacknowledged. The key is initially absent,
-    /// which counts as a delete at time 0.
+    /// The deletes of a key, sorted by start time. Each entry holds one delete's start time, and the latest end time of
+    /// that delete and all earlier deletes. The end time is `None` if any of these deletes is unacknowledged. The key
+    /// is initially absent, which counts as a delete at time 0.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
-    /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, running maximum of the writes'
-    /// start times).
+    /// The acknowledged writes of a key, sorted by end time. Each entry holds one write's end time, and the latest
+    /// start time of that write and all writes before it in the list.
     acked: Vec<(TimeUs, TimeUs)>,
 }
 
@@ -74,7 +74,7 @@ impl Writes {
         writes
     }
 
-    /// Considers the writes that were acknowledged before the time `by`, and returns their latest start time.
+    /// Returns the latest start time of any write that was acknowledged before the time `by`, or 0 if there is none.
     fn latest_start(&self, by: TimeUs) -> TimeUs {
         self.acked[..self.acked.partition_point(|(ended, _)| *ended < by)].last().map_or(0, |(_, began)| *began)
     }
@@ -92,8 +92,8 @@ impl Writes {
 /// Returns the reads that violate regular register semantics. A read must return the last acknowledged write or a
 /// concurrent write.
 ///
-/// A read that began before the time `lenient_until` may return several siblings. At least one sibling must then be a
-/// valid result, unless "not found" is valid too.
+/// A read that began before the time `lenient_until` may return several siblings. Such a read passes if one of the
+/// siblings is a valid result, or if "not found" would be a valid result.
 #[must_use]
 pub fn violations(events: &[Event], lenient_until: TimeUs) -> Vec<Event> {
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! Checks that the timestamps of a key never decrease while a watcher follows one owner. After the faults, every
-//! watcher must catch up.
+//! Checks that a watching client never receives decreasing timestamps for a key from the same replica process. Also
+//! checks that every watching client catches up after the faults end.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;

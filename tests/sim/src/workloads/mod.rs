@@ -32,9 +32,10 @@ pub enum Workload {
     Carts,
     /// Each write carries the causal context of the client's previous write.
     Sets,
-    /// Clients read and write as in the shopping cart workload, but a resolver merges siblings into one value on reads.
+    /// Clients read a key and write it with the causal context of that read. A resolver merges siblings into one value
+    /// on reads.
     Unions,
-    /// Clients put single values, and replicas merge each one into the stored value.
+    /// Each put writes one number, and replicas merge that number into the set of numbers that the key stores.
     Joins,
     /// Clients increment and read a counter CRDT.
     Counts,
@@ -55,7 +56,8 @@ impl Workload {
         Self::Counts,
         Self::Additions,
     ];
-    /// The last-write-wins workloads, except `Tombstones`, which only the runs for tombstone GC use.
+    /// The last-write-wins workloads for ordinary runs. `Tombstones` is missing, because only runs that test tombstone
+    /// GC use that workload.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
     pub const CAUSAL: &'static [Self] = &[Self::Carts, Self::Sets];
@@ -92,7 +94,7 @@ impl Workload {
         if self.is_typed() { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } }
     }
 
-    /// Returns a put of `value`, or the data type operation that adds `value`.
+    /// Returns the operation that writes `value`: a put, or in a CRDT keyspace an addition to the counter or set.
     #[must_use]
     pub fn write(self, key: Key, value: Bytes) -> Operation {
         match self {
