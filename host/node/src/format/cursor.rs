@@ -23,7 +23,8 @@ const CHECK: usize = 8;
 #[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
 pub struct BadToken;
 
-/// The hash state of a query's parameters, which binds a token to that query.
+/// A hasher that was fed the parameters of a range read, scan or watch. A token's checksum is computed with this
+/// hasher, so the token is valid only for that query.
 struct Query(Hasher);
 
 impl Query {
@@ -61,8 +62,8 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
     end.map_or(&[], |end| &span.start[..end])
 }
 
-/// Encodes the token for the next page of a range read or scan. That page starts at the key `boundary`. `span`
-/// identifies the query, and may be any key range that the query covers.
+/// Encodes the token for the next page of a range read or scan. That page starts at the key `boundary`. The token is
+/// bound to the keyspace and direction of `span`, and for a range read also to its partition key.
 #[must_use]
 pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
     Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])

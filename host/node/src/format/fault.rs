@@ -46,12 +46,11 @@ impl Fault {
         }
     }
 
-    /// An error for an invalid request.
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(Reason::Invalid, message)
     }
 
-    /// An internal error for a response whose kind does not match the request.
+    /// An internal error for a reply of the wrong kind, such as a write acknowledgement in reply to a read.
     #[must_use]
     pub fn wrong_answer() -> Self {
         Self::new(Reason::Internal, "the answer does not match the request; this is a bug of my-key-store")

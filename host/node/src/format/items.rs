@@ -24,7 +24,8 @@ pub enum Detail {
     Keys,
 }
 
-/// Inserts `bytes` as the string `name` if they are UTF-8, and as `{name}_base64` otherwise.
+/// Adds `bytes` to a JSON object. Valid UTF-8 becomes a string in the field `name`. Other bytes are base64-encoded into
+/// the field `{name}_base64`.
 fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => into.insert(name.to_owned(), text.into()),
@@ -61,7 +62,8 @@ pub fn json(item: &Item, detail: Detail) -> Value {
     if let [version] = &versions[..] {
         put_version(&mut line, version, detail);
     } else {
-        // Sort by content, so that equal data gives equal lines regardless of which node wrote each sibling.
+        // Sort the siblings by value and expiry time. The JSON output then does not depend on which node wrote each
+        // sibling.
         versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
         let sibling = |version: &Version| {
             let mut sibling = Map::new();

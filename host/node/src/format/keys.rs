@@ -1,9 +1,9 @@
 //! The cluster key, and the derivation of subkeys from it.
 
-/// The cluster key, and a second one that the node accepts while the key is rotated.
+/// The secret key that all nodes of the cluster share. During a key rotation, also a second accepted key.
 #[derive(Clone, Copy)]
 pub struct ClusterKeys {
-    /// The key with which this node signs.
+    /// The cluster key with which this node creates signatures.
     pub own: [u8; 32],
     /// A second key during a key rotation. This node accepts its signatures, but never signs with it.
     pub second: Option<[u8; 32]>,
@@ -22,7 +22,8 @@ impl From<[u8; 32]> for ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Derives subkeys for one purpose, so that a signature made for one purpose is invalid for all others.
+    /// Derives subkeys from the cluster keys for one purpose, such as signing session tokens. A signature made for one
+    /// purpose is invalid for all other purposes.
     pub(crate) fn derive(&self, purpose: &str) -> Self {
         let derive = |key: [u8; 32]| blake3::derive_key(purpose, &key);
         Self { own: derive(self.own), second: self.second.map(derive) }

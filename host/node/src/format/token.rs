@@ -1,16 +1,16 @@
-//! Signs and verifies context tokens and session tokens. A context token holds the versions of one key that a client
-//! has read.
+//! Signs and verifies context tokens and session tokens. A context token holds a causal context, which identifies the
+//! versions of one key that a client has read.
 //!
 //! ```text
-//! 1 | context, as `mks_logic::model::context` writes it | BLAKE3 tag 32
+//! format version (1 byte) | context, as `mks_logic::model::context` encodes it | BLAKE3 tag (32 bytes)
 //! ```
 //!
-//! The tag is a MAC over the format byte, the cluster, the keyspace, the key and the context. Its secret is derived
-//! from the cluster key. A forged context could cover future writes, which would then be lost. So a node rejects a
-//! token that was modified, forged, or issued for another key or cluster.
+//! The tag is a MAC over the format version, the cluster, the keyspace, the key and the context. The MAC's secret is
+//! derived from the cluster key. A forged context could claim to supersede future writes, which would then be lost. So
+//! a node rejects a token that was modified, forged, or issued for another key or cluster.
 //!
-//! Session tokens are `1 | session | tag 4` (see [`Session`]). They are signed too, because their timestamps raise the
-//! timestamps of writes.
+//! A session token is `format version (1 byte) | session | tag (4 bytes)` (see [`Session`]). Session tokens are signed
+//! too, because a timestamp in the token raises the timestamps of the session's later writes.
 
 use crate::format::cursor;
 use crate::format::keys::ClusterKeys;
@@ -46,7 +46,7 @@ pub enum BadToken {
     /// The token is malformed, or has the format of a later release.
     #[error("the context is invalid, or from a release that this node does not know")]
     Format,
-    /// The MAC does not match.
+    /// The token's message authentication code (MAC) is wrong.
     #[error("the context is not from this cluster and key, or was modified")]
     Forged,
 }
@@ -137,8 +137,8 @@ impl Tokens {
     }
 }
 
-/// Creates the tokens for the reply to one request, such as causal context tokens. Holds `None` if the reply needs no
-/// tokens.
+/// Creates the causal context, session and page tokens for the reply to one request. The inner value is `None` if the
+/// reply needs no tokens.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -147,14 +147,13 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// The query for which page tokens are created, as (key range, whether the query is a scan). `None` unless the
-    /// request is a range read or a scan.
+    /// Identifies the range read or scan whose page tokens this signer creates: the key range, and true for a scan.
+    /// `None` for all other requests.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
 
 impl TokenSigner {
-    /// Creates the signer for the reply to `request`.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
         // Keyspaces with a data type (CRDT) have neither causal contexts nor session guarantees, so they need no token.
@@ -178,7 +177,8 @@ impl TokenSigner {
         }
     }
 
-    /// The updated session token after `reply`. Empty if the request had no session.
+    /// Returns the client's session token, updated with the reads and writes in `reply`. Empty if the request carried
+    /// no session token.
     #[must_use]
     pub fn sign_session(&self, reply: &Reply) -> Bytes {
         let Some(SignerState { tokens, cluster, keys, session: Some(session), .. }) = self.0.as_deref() else {

@@ -1,10 +1,11 @@
-//! The kinds of warnings: one table for the admin API, `mks status`, `mks doctor`, `/metrics` and the dashboard.
+//! Defines all kinds of warnings in one table. The admin API, `mks status`, `mks doctor`, `/metrics` and the dashboard
+//! use this table.
 
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::Severity::{self, Critical, Note, Warning as Act};
 pub use mks_proto::v1::Warning;
 
-/// Whether a warning comes from the view of one node, or from the shared cluster state.
+/// The source of a warning: one node's own observations, or the replicated cluster state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     /// The warning comes from one node's own view, so a diagnosis must query all nodes.

@@ -62,7 +62,8 @@ impl AdminService {
         self.handle.state.load_full()
     }
 
-    /// Converts a result into a gRPC response, and counts an error that the client's input caused.
+    /// Converts a result into a gRPC response. If the client's input caused an error, increments the metric of
+    /// malformed inputs.
     fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
         if let Err(fault) = &result
             && fault.reason.blames_input()
@@ -136,7 +137,8 @@ impl AdminService {
         known.map(PartitionId).map(Some).ok_or_else(none)
     }
 
-    /// Starts a repair, and returns the anti-entropy statistics from before its start.
+    /// Starts anti-entropy for the requested partitions. Returns the anti-entropy counters from before the start, as
+    /// the baseline for progress reports.
     async fn start_repair(&self, request: RepairRequest) -> Result<SyncStats, Fault> {
         let partition = self.partition(request.partition)?;
         self.handle.repair(partition).await.ok_or_else(too_many)
@@ -171,7 +173,8 @@ fn too_many() -> Fault {
     )
 }
 
-/// Streams the progress of a repair, relative to the statistics `before`, until no comparison is pending.
+/// Streams the progress of a requested anti-entropy repair, until no partition remains to be compared. `before` holds
+/// the counters at the start of the repair, which are subtracted from the current counters.
 fn progress(handle: Handle, before: SyncStats) -> BoxStream<'static, Result<RepairProgress, Status>> {
     let next = |state: Option<(Handle, SyncStats)>| async move {
         let (handle, before) = state?;

@@ -1,5 +1,5 @@
-//! The gRPC service `mks.v1.Kv`. Each unary call is one request to the event loop. For high throughput, clients use
-//! [`super::session`].
+//! The gRPC service `mks.v1.Kv`. Each unary call is one request to the event loop. For high throughput, clients
+//! pipeline operations over one stream instead (see [`super::session`]).
 
 use super::session::Session;
 use crate::format::fault::{Fault, Reason};
@@ -48,7 +48,7 @@ impl KvService {
         Ok(Reader { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
     }
 
-    /// Validates a message, sends it to the event loop, and waits for the reply.
+    /// Validates a client's request, sends the request to the event loop, and waits for the reply.
     async fn execute<M>(
         &self,
         request: Request<M>,
@@ -68,13 +68,13 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Check that the reply fits the memory limit for unread responses, but keep no reservation. The response body
-        // makes its own reservation before this task yields.
+        // Check that the reply fits the memory limit for responses that clients have not read. The memory can be
+        // released at once, because the gRPC response body reserves the memory again before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }
 
-    /// Validates a message, and counts it if it is malformed.
+    /// Validates a client's request. If the request is malformed, increments the metric of malformed inputs.
     fn check<T>(&self, caller: &Caller, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
         let handle = &self.handle;
         convert::check(handle, caller, check).inspect_err(|fault| {

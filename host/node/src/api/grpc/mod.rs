@@ -76,7 +76,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Keeps the health status in line with the node's readiness. Never returns.
+/// Updates the gRPC health service whenever the node's readiness changes. Never returns.
 async fn watch_health(handle: &Handle, reporter: &HealthReporter) {
     let mut period = tokio::time::interval(HEALTH_PERIOD);
     let mut shown = ServingStatus::NotServing;

@@ -27,32 +27,33 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Code, Status, Streaming};
 
-/// The most operations in flight in one session.
+/// The maximum number of operations in flight in one `Kv.Session` stream.
 pub const SESSION_WINDOW: usize = 1_024;
-/// The most results in one response.
+/// The maximum number of operation results in one response message.
 const RESULTS_MAX: usize = 256;
-/// A response takes no further result once it has reached this size.
+/// The session stops adding operation results to a response message once the message has this size.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// A result that would take a response beyond this size goes into the next response, because many clients reject
-/// messages above 4 MiB. The 4 KiB margin is for the results' length prefixes.
+/// The size limit of a response message with several results, because many clients reject messages above 4 MiB. A
+/// result that does not fit goes into the next message. The 4 KiB margin is for the results' length prefixes.
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
 /// An upper bound on the size of a result, excluding values and tokens.
 const SMALL_RESULT_BYTES: usize = 64;
-/// The assumed size of an operation's result when a session starts. Larger results lower a session's concurrency. This
-/// value is small enough to allow full concurrency on an idle node.
+/// A new session's initial estimate of the size of an operation's result. The larger the estimate, the fewer operations
+/// the session runs concurrently. This value is small enough to allow full concurrency on an idle node.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
-/// The most request messages that one poll reads before it yields to other sessions.
+/// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
 
 type Inbound = Streaming<SessionRequest>;
 
-/// One open session, as the stream of its responses. Dropping it discards the results of operations in flight.
+/// One open `Kv.Session` call, as the stream of its responses. Dropping the stream discards the results of operations
+/// in flight.
 pub(super) struct Session<I = Inbound> {
     handle: Handle,
     caller: Arc<Caller>,
-    /// `None` once the client has closed its side of the stream, or the node is stopping.
+    /// The stream of the client's requests. `None` once the client has closed that stream, or the node is stopping.
     inbound: Option<I>,
-    /// The operations that arrived in oversized messages.
+    /// The ids of the operations whose request message exceeded the size limit. The session fails these operations.
     refused: Arc<Refused>,
     /// The error that ended the request stream. The client receives this error last, after the results of all started
     /// operations.
@@ -69,9 +70,11 @@ pub(super) struct Session<I = Inbound> {
     taken: Vec<SessionReply>,
     /// Results that are ready to send, each with its memory reservation.
     ready: VecDeque<(SessionResult, Option<Reservation>)>,
-    /// Tracks the unread responses of the whole connection, including its other calls.
+    /// Tracks the memory of responses that the client has not read yet. All calls on the client's connection share this
+    /// tracker.
     unread: Arc<Unread>,
-    /// A decaying maximum of the recent result sizes.
+    /// The estimated size of the next operation's result: the largest recent result size, which decays with each
+    /// smaller result.
     result_bytes: usize,
     _open: GaugeGuard,
 }
@@ -114,7 +117,7 @@ impl<I> Session<I> {
         self.in_flight + self.ready.len() < window
     }
 
-    /// Moves the event loop's replies into `ready`.
+    /// Moves the event loop's replies into the queue of results that are ready to send to the client.
     fn take_replies(&mut self, cx: &mut Context<'_>) {
         let limit = RESULTS_MAX.saturating_sub(self.ready.len());
         if limit == 0 {
@@ -134,7 +137,8 @@ impl<I> Session<I> {
         }
     }
 
-    /// Starts waiting operations until the session reaches its limit of operations in flight.
+    /// Starts the operations that the client has already sent, until the session reaches its limit of operations in
+    /// flight.
     fn start_waiting(&mut self) {
         if self.waiting.len() == 0 {
             return;
@@ -162,7 +166,7 @@ impl<I> Session<I> {
         }
     }
 
-    /// Fails the operations that arrived in oversized messages.
+    /// Queues an error result for each operation whose request message exceeded the size limit.
     fn refuse_oversized(&mut self) {
         for (ids, fault) in self.refused.take() {
             self.handle.metrics.malformed(Surface::Grpc);
@@ -170,7 +174,8 @@ impl<I> Session<I> {
         }
     }
 
-    /// Stops reading because the node is stopping, and fails the operations that have not started.
+    /// Stops reading the client's requests because the node is shutting down. Fails the operations that were received
+    /// but have not started.
     fn stop(&mut self) {
         self.inbound = None;
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
@@ -189,22 +194,24 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Ignore errors when estimating the size of results. A small error may stand for a result that was too
-            // large to send.
+            // Leave error results out of the estimate of result sizes. An error is small, but may replace a result that
+            // was too large to send.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
-                // The estimated result size decays, so a large result stops mattering after a few hundred small ones.
+                // Lower the estimate of result sizes by 1/128 per result. One large result is then forgotten after a
+                // few hundred small results.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Dequeuing a result releases the memory reserved for it. The response body reserves that memory again
-            // before this task yields.
+            // Removing a result from the queue releases its memory reservation. The memory limit still holds, because
+            // the gRPC response body reserves that memory again before this task yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }
     }
 }
 
-/// The approximate encoded size of a result. Results that are always small skip the exact computation.
+/// The approximate encoded size of an operation's result. Write acknowledgements and not-found results are small, so
+/// their size is only estimated.
 fn result_bytes(result: &SessionResult) -> usize {
     match &result.result {
         Some(session_result::Result::Written(written)) => {
@@ -218,7 +225,8 @@ fn result_bytes(result: &SessionResult) -> usize {
 }
 
 impl<I: Stream<Item = Result<SessionRequest, Status>> + Unpin> Session<I> {
-    /// Reads request messages and starts their operations, until too many are in flight or no message is available.
+    /// Reads the client's request messages and starts their operations. Stops when too many operations are in flight,
+    /// or no message is available.
     fn read(&mut self, cx: &mut Context<'_>) {
         for _ in 0..FRAMES_PER_POLL {
             self.start_waiting();

@@ -28,7 +28,7 @@ static CONTRACTS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(mks_proto::FILE_DESCRIPTOR_SET).expect("the build has compiled them"));
 
 pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
-    /// The route of a call whose request has no fields.
+    /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
             get(async |State(handle): State<Handle>, Extension(caller): Called| {
@@ -74,7 +74,7 @@ async fn login(State(handle): State<Handle>, Extension(caller): Called, headers:
     let answer = async {
         origin::check(&headers, &handle.http_origins)?;
         let body = read_body(&handle, body, LOGIN_BYTES_MAX).await?;
-        // The parser's own message could quote the password.
+        // Discard the JSON parser's error message, which could quote the password.
         let malformed = |_| Fault::invalid(r#"the body must be like {"user": "NAME", "password": "PASSWORD"}"#);
         let Login { user, password } = serde_json::from_slice(&body).map_err(malformed)?;
         Ok(respond("LoginResponse", caller.log_in(user, &password).await))

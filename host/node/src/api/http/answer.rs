@@ -65,7 +65,8 @@ impl Refusal {
         Self { is_transient: true, blames_input: false, ..self }
     }
 
-    /// Builds the response, and counts the request as malformed if the client's input caused the error.
+    /// Builds the HTTP error response. If the client's input caused the error, increments the metric of malformed
+    /// inputs.
     pub(super) fn counted(self, handle: &Handle) -> Response {
         if self.blames_input {
             handle.metrics.malformed(Surface::Http);
@@ -117,7 +118,8 @@ impl IntoResponse for Refusal {
                 response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
             }
         }
-        // Omit a large causal context, because some clients and proxies reject long headers. The body also has it.
+        // Omit the header with the causal context if the context is large, because some clients and proxies reject long
+        // headers. The JSON body also has the context.
         if self.context.len() <= CONTEXT_BYTES_MAX {
             put_token(response.headers_mut(), CONTEXT, &self.context);
         }

@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 pub(super) const WATCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/watch";
-/// How long a browser waits before it reconnects after an error.
+/// How long a browser waits before it reconnects to a watch's event stream after an error.
 const RETRY: Duration = Duration::from_secs(1);
 const REFUSAL_BYTES_MAX: usize = 64 << 10;
 

@@ -76,7 +76,7 @@ pub(super) async fn put(
         let mut params = Params::parse(query(&uri), &known)?;
         let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = |value| PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
-        // Validate the rest of the request before reading the body.
+        // Validate the key and the write options before reading the value from the request body.
         check(&handle, &caller, |checker| checker.preview().put(request(Bytes::new())))?;
         let value = read_body(&handle, body, handle.limits.value_bytes_max).await?;
         write(&handle, &caller, |checker| checker.put(request(value))).await
@@ -136,7 +136,8 @@ pub(super) async fn set_text(
         let (mut key, mut value) = (params.take("key"), params.take("value"));
         let options = Some(write_options(&mut params, &headers)?);
         if method == Method::POST && value.is_none() {
-            // Allow three times the key and value limits, because percent-encoding can triple the size of a form.
+            // Allow a body of three times the size limits of a key and a value together. Percent-encoding can triple
+            // the size of a form.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
             let body = read_body(&handle, body, max).await?;
             if is_form(&headers) && key.is_none() {
@@ -158,8 +159,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Check that the reply fits the memory limit for unread responses, but keep no reservation. The response body makes
-    // its own reservation before this task yields.
+    // Check that the reply fits the memory limit for responses that clients have not read. The memory can be released
+    // at once, because the HTTP response body reserves the memory again before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }
@@ -191,7 +192,8 @@ pub(super) async fn read_body(handle: &Handle, body: Body, max: usize) -> Result
             let chunk = chunk.map_err(|error| Fault::invalid(format!("the body can't be read: {error}")))?;
             share.grow(chunk.len())?;
             if first.is_empty() && all.is_empty() {
-                // A body of one chunk is not copied.
+                // Keep the first chunk without copying it. The chunks are copied into one buffer only if a second chunk
+                // arrives.
                 first = chunk;
             } else {
                 if all.is_empty() {

@@ -53,7 +53,7 @@ const HEADERS_MAX: usize = 64;
 /// The limit for the request line and headers together. A percent-encoded key of 4 KiB fits.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The description of this API, for tools that show it or generate clients.
+/// The OpenAPI description of the HTTP API, for documentation viewers and client generators.
 const OPENAPI: &str = include_str!("../../../../../proto/openapi.json");
 
 /// Serves HTTP until `shutdown`, then gives open requests a limited time to finish.
@@ -94,7 +94,7 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
             let clients = state.members.get(&handle.node).map(|member| member.addresses.client.clone());
             return stray::redirect(stream, clients).await;
         }
-        // The client sent nothing.
+        // The client sent no bytes before the timeout, so close the connection.
         Err(_) => return,
     }
     let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.buffer_budget));
@@ -132,7 +132,7 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
     }
 }
 
-/// All routes. Each needs a line in [`crate::security::ROUTES`].
+/// All HTTP routes. Each route also needs an entry in the access control table [`crate::security::ROUTES`].
 pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
     let own = [
         ("/health", get(health)),
@@ -198,7 +198,8 @@ async fn authorize(
     mut request: Request<Body>,
     next: Next,
 ) -> Response {
-    // The dashboard has its own login form. A Basic challenge would open the browser's login dialog instead.
+    // Detect requests from scripts, such as the dashboard, which has its own login form. Such a request must not get an
+    // HTTP Basic challenge, which would open the browser's login dialog.
     let is_script = request.headers().contains_key("x-requested-with");
     let mut response = match Caller::admit(&client, route, request.headers()).await {
         Ok(caller) => {

@@ -15,7 +15,8 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
-/// The page on which a user confirms a writing GET. Its form repeats the request as a POST, with an `Origin` header.
+/// The page on which a user confirms a write through `GET /set`. The page's form repeats the request as a POST, to
+/// which the browser adds an `Origin` header.
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
     <p>This address writes a value. Nothing was written yet.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";
@@ -72,7 +73,8 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     Err(Refusal::new(StatusCode::FORBIDDEN, "CROSS_SITE", message))
 }
 
-/// Returns a confirmation page if a browser sends a writing GET with neither `Sec-Fetch-Site` nor `Origin`.
+/// Protects `GET /set`, which writes a value, against cross-site requests. Returns a confirmation page if a browser
+/// sent neither the `Sec-Fetch-Site` nor the `Origin` header.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
     let browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     let silent = !headers.contains_key(SEC_FETCH_SITE) && !headers.contains_key(ORIGIN);

@@ -33,7 +33,7 @@ impl Params {
         Ok(Self(params))
     }
 
-    /// Removes a parameter and returns its value.
+    /// Takes the parameter `name` out of the parsed query string or form, and returns its value.
     #[must_use]
     pub fn take(&mut self, name: &str) -> Option<Bytes> {
         let position = self.0.iter().position(|(other, _)| other == name)?;
@@ -201,7 +201,8 @@ impl Params {
     }
 }
 
-/// Decodes the token in the parameter or header `name`.
+/// Decodes a token from its base64url text. `name` is the query parameter or header that carried the token, for the
+/// error message.
 pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
     let bad = |_| Fault::new(Reason::BadToken, format!("{name} is no token; send it whole, as an answer had it"));
     context_text::from_text(text).map_err(bad)
@@ -223,7 +224,7 @@ pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
     parts_of(path, "range")
 }
 
-/// The keyspace of a path `/v1/keyspaces/{keyspace}/{what}`.
+/// Extracts the keyspace name from a path `/v1/keyspaces/{keyspace}/{what}`, where `what` is `scan` or `watch`.
 ///
 /// # Errors
 /// If the path has another form, or the keyspace name is not UTF-8.

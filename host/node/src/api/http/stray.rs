@@ -11,7 +11,7 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 
-/// How long a misdirected gRPC connection stays open.
+/// How long a connection stays open if a gRPC client connected to the HTTP port by mistake.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent calls from a gRPC client that connected to the HTTP port by mistake.
 const STREAMS_MAX: u32 = 8;
@@ -36,7 +36,7 @@ pub(super) async fn redirect(stream: Stream, clients: Option<String>) {
     });
     let mut protocol = http2::Builder::new(TokioExecutor::new());
     let connection = protocol.max_concurrent_streams(STREAMS_MAX).serve_connection(TokioIo::new(stream), service);
-    // An error means that the client has disconnected, so there is nothing to report.
+    // Ignore a connection error, which only means that the client has disconnected.
     drop(tokio::time::timeout(CONNECTION_TIMEOUT, connection).await);
 }
 

@@ -58,7 +58,8 @@ async fn file(uri: Uri) -> Response {
         (CONTENT_SECURITY_POLICY, POLICY),
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "same-origin"),
-        // After an upgrade, a browser must not mix the files of two releases.
+        // Make the browser revalidate its cached dashboard files, so that it does not mix two releases after an
+        // upgrade.
         (CACHE_CONTROL, "no-cache"),
     ];
     (headers, *content).into_response()

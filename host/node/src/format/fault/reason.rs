@@ -1,4 +1,4 @@
-//! The kinds of errors: one table for gRPC, HTTP and `docs/errors.md`.
+//! Defines all error reasons in one table. The gRPC API, the HTTP API and `docs/errors.md` use this table.
 
 use hyper::StatusCode;
 use mks_logic::port::TypeError;
@@ -67,7 +67,7 @@ macro_rules! reasons {
                 match self { $(Self::$name => StatusCode::$status,)+ }
             }
 
-            /// Whether the request may be sent again.
+            /// Whether a client may retry a request that failed for this reason.
             #[must_use]
             pub const fn retry(self) -> Retry {
                 match self { $(Self::$name => Retry::$retry,)+ }
@@ -94,13 +94,13 @@ macro_rules! reasons {
     };
 }
 
-// Each row has: the description; the name, gRPC code, HTTP status and retry advice; the remedy; and the `OpError`
-// variants that map to the reason.
+// Each row of this table defines one error reason. A row lists the description, name, gRPC code, HTTP status, retry
+// advice and remedy. It ends with the `OpError` variants that map to the reason.
 //
 // The gRPC codes follow three rules:
-// - UNAVAILABLE only if nothing was done, because clients and proxies retry such calls automatically.
-// - DEADLINE_EXCEEDED if a write may have happened.
-// - NOT_FOUND never for a mistyped keyspace, which would look like an absent key.
+// - Use UNAVAILABLE only if nothing was done, because clients and proxies retry such calls automatically.
+// - Use DEADLINE_EXCEEDED if a write may have happened.
+// - Never use NOT_FOUND for an unknown keyspace, because the client would mistake the error for an absent key.
 reasons! {
     /// The key is absent. This is an answer, not a fault.
     NotFound = "NOT_FOUND", NotFound, NOT_FOUND, No,
@@ -231,7 +231,7 @@ reasons! {
 }
 
 impl Reason {
-    /// Whether the client's input caused the error. Such errors have their own counter.
+    /// Whether the client's input caused the error. The metric of malformed inputs counts such errors.
     #[must_use]
     pub const fn blames_input(self) -> bool {
         matches!(self.status().as_u16(), 400 | 404 | 413) && !matches!(self, Self::NotFound)

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use tonic::Request;
 
-/// How long a change of a keyspace's settings is retried while it races with other changes of the cluster.
+/// How long this node retries altering a keyspace if concurrent changes of the cluster state make the proposal stale.
 const ALTER_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
@@ -29,8 +29,8 @@ impl AdminService {
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
             match self.handle.epoch_log.propose(sign(entry)?).await {
-                // Settings that the request omits were copied from a stale cluster state, and may have changed since.
-                // Retry with the current state.
+                // The cluster state changed after this node read it. The settings that the request omits were copied
+                // from the old state, and may be outdated. So retry with the current state.
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))
                     if request.planned_in.is_none() && Instant::now() < deadline =>
                 {
@@ -81,9 +81,9 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
     }
 
-    /// Applies `changes` to a keyspace's definition. Returns the keyspace's id, its effective N, R and W, and the new
-    /// definition. New values of N, R and W may need a ring change. They then take effect only when the ring change
-    /// completes.
+    /// Computes a keyspace's definition after `changes`. Returns the keyspace's id, the N, R and W that are currently
+    /// in effect, and the new definition. If new values of N, R and W need a rebalancing, they take effect only when
+    /// the rebalancing completes.
     fn altered(
         &self,
         state: &State,

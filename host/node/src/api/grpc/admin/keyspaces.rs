@@ -92,8 +92,8 @@ fn find_plugin(handle: &Handle, name: &str, typed: bool) -> Result<(String, Reso
     if let Some(found) = builtin().find(|(known, ..)| known == name) {
         return Ok(found.clone());
     }
-    // Read the cluster state directly from the epoch log. The event loop's copy may not list a newly installed plugin
-    // yet.
+    // Read the cluster state directly from the epoch log. The event loop's copy of that state can lag, and may lack a
+    // newly installed plugin.
     let state = handle.epoch_log.watch().borrow().clone();
     if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
         return Ok((plugin.full_name(), hash, plugin.role));
@@ -110,7 +110,8 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Rejects a combination of resolver and `causal` that would silently lose writes or accumulate siblings.
+/// Checks that a keyspace is causal if and only if its resolver keeps siblings. Without causal contexts, clients could
+/// not replace siblings. In a causal keyspace, a resolver that discards versions could silently lose writes.
 fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(
@@ -126,7 +127,8 @@ fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     }
 }
 
-/// Rejects a lifetime (TTL) unless the keyspace uses last write wins or keeps siblings.
+/// Rejects a keyspace definition with a time to live (TTL), unless the keyspace uses last write wins or keeps siblings.
+/// With other resolvers, an expired value could still win over later writes.
 fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
     if keyspace.ttl_ms == 0 || keyspace.takes_lifetimes() {
         return Ok(keyspace);

@@ -17,7 +17,8 @@ use tonic::Request;
 
 /// The most membership changes in one request.
 const CHANGES_MAX: usize = 64;
-/// Limits concurrent planning. Each plan computes a ring, which takes seconds for the largest clusters.
+/// Limits how many rebalancing plans this node computes at once. Each plan computes a ring, which takes seconds for the
+/// largest clusters.
 static PLANS: Semaphore = Semaphore::const_new(2);
 
 impl AdminService {
@@ -38,7 +39,8 @@ impl AdminService {
         Ok(self.plan_response(state, &plan, self.notes(state, changes)))
     }
 
-    /// Computes a plan on a blocking thread, so that it does not stall the tasks that serve requests.
+    /// Computes a rebalancing plan on a blocking thread, so that the computation does not stall the tasks that serve
+    /// requests.
     pub(super) async fn compute_plan(
         &self,
         plan: impl FnOnce() -> Result<Plan, Refusal> + Send + 'static,
@@ -96,7 +98,7 @@ impl AdminService {
         }
     }
 
-    /// Validates the changes of a request and converts them for the epoch log.
+    /// Validates the membership changes of a request, and converts them into their form in the epoch log.
     fn change_requests(
         &self,
         state: &State,
@@ -140,14 +142,15 @@ impl AdminService {
         })
     }
 
-    /// Whether this node's gossip considers a member alive. A member that gossip does not know yet counts as alive.
+    /// Whether gossip on this node reports a member as alive. A member for which gossip has no entry yet counts as
+    /// alive.
     fn seems_alive(&self, state: &State, node: NodeId) -> bool {
         let view = self.handle.view.load();
         let peer = view.peers.iter().find(|peer| peer.node == node);
         state.members.contains_key(&node) && peer.is_none_or(|peer| peer.alive)
     }
 
-    /// Notes for the operator about the requested changes.
+    /// Returns a note for the operator about each node that is asked to leave while it is down.
     fn notes(&self, state: &State, changes: &[ChangeRequest]) -> Vec<String> {
         let is_down = |node: &NodeId| state.members.contains_key(node) && !self.seems_alive(state, *node);
         let note = |change: &ChangeRequest| match change {
@@ -207,7 +210,7 @@ fn alive(node: NodeId) -> Fault {
 }
 
 /// Converts the epoch log's refusal of a membership change into an error for the client. Once the ring exists,
-/// [`Refusal::Order`] means that a member's state does not allow the change.
+/// [`Refusal::Order`] can only mean that the member's state (such as joining or dead) does not allow the change.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),

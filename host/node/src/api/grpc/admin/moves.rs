@@ -27,7 +27,7 @@ impl AdminService {
 
 fn table_change(change: &Change, view: Option<ChangeView>) -> TableChange {
     let left = change.waits.len() as u32;
-    // Ignore the event loop's progress report if it is still about another ring change.
+    // The event loop's progress report can lag. Ignore the report if it describes an earlier rebalancing.
     let view = view.filter(|view| view.id == change.id);
     TableChange {
         id: change.id,

@@ -51,8 +51,8 @@ impl AdminService {
             bytes: about.bytes,
             role: about.role,
         };
-        // Finish the proposal even if the client disconnects: the epoch log may already list the plugin, which only
-        // this node has.
+        // Propose the plugin to the epoch log in a separate task, which continues if the client disconnects. The log
+        // may already list the plugin by then, and this node must keep the only copy of the plugin's file.
         let (admin, entry) = (self.clone(), sign(entry)?);
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;
@@ -164,7 +164,8 @@ pub(super) fn progress(
         let (handle, turn) = cursor?;
         let mut states = handle.epoch_log.watch();
         if turn > 0 {
-            // Send an update on each state change, and periodically if nothing changes.
+            // Wait for the cluster state to change, but send the installation's progress at least once per
+            // `PROGRESS_PERIOD`.
             let _ = tokio::time::timeout(PROGRESS_PERIOD, states.changed()).await;
         }
         let state = states.borrow_and_update().clone();

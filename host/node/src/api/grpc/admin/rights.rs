@@ -9,16 +9,16 @@ use mks_logic::cluster::access::Right;
 use mks_proto::v1::{KeyspaceDefinition, Plugin, StatusResponse};
 use tonic::Request;
 
-/// The metadata key in which a client states its user. The name is not authenticated.
+/// The gRPC metadata key with which a client names the author of a configuration change. The name is not authenticated.
 const WHO: &str = "mks-who";
 
-/// Signs epoch log entries on behalf of a caller, with [`Caller::sign`].
+/// A function that authorizes a caller, and records the caller as the author of an epoch log entry.
 pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Splits a gRPC request into a signing function and the request's message. The function signs epoch log entries on
-/// behalf of the caller.
+/// Splits a gRPC request into a [`Sign`] function and the request's message. The function records the request's caller
+/// as the author of an epoch log entry.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
@@ -48,8 +48,8 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
-/// Removes the example conflicts of resolvers on trial unless the caller has the right `read`, because the examples
-/// contain keys and values.
+/// Hides the sample conflicts in the reports of resolvers on trial, because the samples contain keys and values. The
+/// samples stay only for keyspaces that the caller may read.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);

@@ -8,7 +8,8 @@ use mks_logic::node::{DiskFault, ScrubStats};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
 use tonic::Status;
 
-/// Streams the progress of a scrub, relative to the statistics `before`, until no partition is pending.
+/// Streams the progress of a requested scrub, until no partition remains to be checked. `before` holds the counters at
+/// the start of the scrub, which are subtracted from the current counters.
 pub(super) fn progress(handle: Handle, before: ScrubStats) -> BoxStream<'static, Result<ScrubProgress, Status>> {
     let next = |state: Option<(Handle, ScrubStats)>| async move {
         let (handle, before) = state?;
