@@ -37,7 +37,7 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     }
 }
 
-/// Starts the sandbox with its caches in the data directory.
+/// Starts the WebAssembly sandbox for plugins. The sandbox keeps its caches in the node's data directory.
 pub(super) fn sandbox(config: &Config, metrics: &Metrics) -> anyhow::Result<(Arc<Sandbox>, Arc<Plugins>)> {
     let directory = config.node.data_dir.join("plugins");
     let options = SandboxOptions { directory: directory.clone(), ..SandboxOptions::default() };
@@ -68,9 +68,10 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // Open the engine at low priority, so that its compaction threads inherit that priority. A plugin engine keeps
-    // normal priority, because clients wait for its thread. So does a store with a shadow engine, because the two
-    // engines' speeds are compared.
+    // Open the storage engine at low thread priority, so that its compaction threads inherit that priority. Two cases
+    // keep normal priority:
+    // - The engine is a plugin. Client requests wait for that plugin's thread.
+    // - A second (shadow) engine runs on trial. The speeds of the two engines are compared.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));
@@ -114,13 +115,13 @@ fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl F
 /// The owners of a partition get the same writes, and an engine stalls writes while it flushes a full memtable. With
 /// equal memtable sizes, all owners would flush at the same time, and stall the quorum.
 fn staggered(bytes: u64, node: NodeId) -> u64 {
-    // Give each node a different fraction between 0 and 1. The fractional parts of multiples of the golden ratio are
-    // evenly spread, for any number of nodes.
+    // Derive a fraction between 0 and 1 from the node id. Multiplying by the golden ratio spreads the fractions evenly,
+    // for any number of nodes.
     let share = (node.0 as f64 * 0.618_033_988_749_895).fract();
     (bytes as f64 * (1.0 - 0.35 * share)) as u64
 }
 
-/// The counters of a storage adapter that transforms values.
+/// Returns the metrics of a storage adapter that encodes values, for example by compressing or encrypting them.
 fn value_samples(adapter: &ValueAdapter) -> [Sample; 5] {
     let ValueAdapterCounters { packed, unpacked, damaged, foreign, failures, .. } = adapter.counters();
     let sample = |name: &'static str, help: &'static str, value: u64| Sample {

@@ -32,7 +32,7 @@ tokio::task_local! {
     static CURRENT: Parent;
 }
 
-/// The trace context of a span, as the parent of further spans.
+/// The trace context of a span. Child spans are started from this context.
 #[derive(Clone, Debug)]
 pub struct Parent(Arc<SpanContext>);
 

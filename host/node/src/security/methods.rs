@@ -36,7 +36,7 @@ impl Rule {
 /// A gRPC method or an HTTP route.
 #[derive(Debug)]
 pub struct Method {
-    /// The path of the method, or the pattern of the route.
+    /// The path of a gRPC method, or the URL pattern of an HTTP route.
     pub path: &'static str,
     pub(super) rule: Rule,
     /// Whether the method changes the cluster. The audit log records every such call.
@@ -51,8 +51,8 @@ const fn change(path: &'static str, rule: Rule) -> Method {
     Method { path, rule, changes: true }
 }
 
-/// Defines an HTTP route that inherits its access rule from the equivalent gRPC methods, `grpc_paths`. The build fails
-/// if those methods have different rules.
+/// Defines an HTTP route with the same access rule as its equivalent gRPC methods, listed in `grpc_paths`. The build
+/// fails if the listed methods differ in their rules.
 const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
     let Method { rule, changes, .. } = *grpc_method(grpc_paths[0]);
     let mut index = 1;
@@ -64,7 +64,7 @@ const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
     Method { path, rule, changes }
 }
 
-/// Finds a method at compile time. The build fails if [`METHODS`] does not list the path.
+/// Looks up a gRPC method and its access rule at compile time. The build fails if [`METHODS`] does not list `path`.
 const fn grpc_method(path: &str) -> &'static Method {
     let mut index = 0;
     // Compare with `eq_ignore_ascii_case`, because a `const fn` can't use `==` on strings.

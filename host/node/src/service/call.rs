@@ -14,15 +14,16 @@ use tokio::sync::{mpsc, oneshot};
 /// Where the event loop sends the reply to a request.
 #[derive(Debug)]
 pub enum Waiter {
-    /// One caller waits for one reply.
+    /// The handler of a single request waits for the reply.
     One(oneshot::Sender<Reply>),
-    /// A session collects replies in any order, and matches them by the client's operation ids.
+    /// The request is one of many in a pipelined gRPC session. Replies may arrive in any order, so each reply carries
+    /// the operation id that the client chose.
     Session {
         /// The client's id for the operation.
         id: u64,
         /// Signs the causal contexts in the reply.
         signer: TokenSigner,
-        /// Tracks the memory of the responses that the client has not read.
+        /// Accounts for the memory of responses that the client has not read yet.
         unread: Arc<Unread>,
         /// The queue of replies to a gRPC session's client. The session's limit on operations in flight bounds its
         /// length.
@@ -37,7 +38,7 @@ pub struct SessionReply {
     pub id: u64,
     /// Signs the causal contexts in the reply.
     pub signer: TokenSigner,
-    /// The reply with its memory reservation, or a fault if no memory was available.
+    /// The reply, and the memory reserved for it until the client reads it. An error if no memory was available.
     pub reply: Result<(Reply, Reservation), Fault>,
 }
 
@@ -66,20 +67,19 @@ pub struct Call {
 /// An operator's request to run anti-entropy immediately.
 #[derive(Debug)]
 pub struct RepairCall {
-    /// `None` means all partitions that this node owns.
+    /// The partition to repair. `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the anti-entropy statistics when the repair starts. They include the number of pending partition
-    /// comparisons (`demanded`).
+    /// Receives the anti-entropy statistics when the repair starts. Their field `demanded` counts the replica
+    /// comparisons that the repair still has to finish.
     pub started: oneshot::Sender<SyncStats>,
 }
 
 /// An operator's request to scrub this node's disk immediately.
 #[derive(Debug)]
 pub struct ScrubCall {
-    /// `None` means all partitions that this node owns.
+    /// The partition to scrub. `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the scrub statistics when the scrub starts. They include the number of partitions to check
-    /// (`demanded`).
+    /// Receives the scrub statistics when the scrub starts. Their field `demanded` counts the partitions left to check.
     pub started: oneshot::Sender<ScrubStats>,
 }
 

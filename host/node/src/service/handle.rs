@@ -28,7 +28,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Fetches the status reports of other nodes, for a diagnosis of the cluster.
 pub trait Reports: Send + Sync {
-    /// Fetches the report of the node at a peer address. The error is a human-readable reason.
+    /// Fetches the status report of the node whose peer port is at `address`. On failure, returns a human-readable
+    /// reason.
     fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>>;
 }
 
@@ -134,7 +135,7 @@ impl Handle {
     /// Queues a client request for the event loop. The request gets exactly one reply, immediately if the queue is
     /// full.
     pub fn submit(&self, call: Call) {
-        // The event loop starts only after the cluster has formed, so a call that is queued earlier would get no reply.
+        // Reject requests while the cluster is forming. The event loop has not started yet, so it could not reply.
         if let Some((joined, expected)) = self.state.load().forming() {
             return call.waiter.answer(Err(OpError::Forming { joined, expected }));
         }
@@ -147,8 +148,9 @@ impl Handle {
         }
     }
 
-    /// Starts anti-entropy with every other owner, and returns the initial statistics. Returns `None` if the queue of
-    /// operator requests is full or the node is stopping.
+    /// Starts anti-entropy with the other owners of `partition`, or of all this node's partitions if `None`. Returns
+    /// the anti-entropy statistics at the start. Returns `None` if the queue of operator requests is full or the node
+    /// is stopping.
     pub async fn repair(&self, partition: Option<PartitionId>) -> Option<SyncStats> {
         let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Repair(RepairCall { partition, started })).ok()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// How far a scan may run ahead of its rate before it is throttled.
+/// The burst allowance of the read rate limiter. A scan may read this much time's worth of bytes without a pause.
 const BURST: Duration = Duration::from_millis(100);
 
 /// The limits that all scans and watches of a node share.
@@ -57,10 +57,10 @@ impl StreamLimits {
         Arc::new(Self { slots, slots_max: limits.scans_max, watched, throttle: Throttle::new(rate) })
     }
 
-    /// Admits a scan under the node's limit on concurrent scans.
+    /// Reserves one of the node's slots for concurrent scans.
     ///
     /// # Errors
-    /// Returns the limit if it is reached.
+    /// If all slots are taken. The error is the total number of slots.
     pub fn enter(&self) -> Result<Slot, usize> {
         self.slots.take(1).ok_or(self.slots_max)
     }

@@ -38,9 +38,9 @@ pub struct ScanPlan {
     pub keyspace: KeyspaceId,
     /// The read request for the scan's first page of keys.
     pub request: Request,
-    /// The partitions that the scan has to read, including the one in which it starts.
+    /// The ids of the partitions to scan. The scan starts in the first partition of this range.
     pub partitions: Range<u32>,
-    /// The scan ends after this number of keys.
+    /// The maximum number of keys that the whole scan returns.
     pub limit: u64,
     /// The rate limit of this scan, in addition to the node's limit.
     pub bytes_per_second: Option<u64>,
@@ -49,7 +49,7 @@ pub struct ScanPlan {
 /// One message of a scan's response stream.
 #[derive(Debug)]
 pub struct ScanChunk {
-    /// The keys, in order.
+    /// The keys in this response message, in scan order.
     pub found: Vec<Listed>,
     /// The number of keys in this message. If the client requested only a count, the keys themselves are omitted.
     pub count: u64,
@@ -84,7 +84,6 @@ pub(crate) fn start(handle: &Handle, reader: Reader, plan: ScanPlan) -> Result<P
     Ok(caller.guard(reads, deliver(chunks, slot, stopping), |(chunk, _)| &chunk.found))
 }
 
-/// A running scan.
 struct Scan {
     handle: Handle,
     plan: ScanPlan,

@@ -31,7 +31,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) caller: Arc<Caller>,
-    /// Tracks the unread responses on the client's connection.
+    /// Accounts for the memory of responses that the client has not yet read from its connection.
     pub(crate) unread: Arc<Unread>,
     pub(crate) stopping: Stopping,
 }
@@ -53,7 +53,7 @@ pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Futur
 /// How long a failed read is retried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RetryLimit {
-    /// Retry for this long after the first failure.
+    /// Retry a failed read for this long, counted from its first failure.
     AfterFailure(Duration),
     /// Retry until the client's deadline.
     Until(Instant),
@@ -149,7 +149,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_stops_reading_loses_its_slot_and_gets_an_error() {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
-        // Test both ways to lose a stream: the client's idle timeout expires, or another client needs the capacity.
+        // A client that stops reading loses its stream in two cases: the read timeout expires, or another client needs
+        // the stream's slot. Test both cases.
         for times in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);

@@ -14,11 +14,11 @@ pub struct PeerView {
     pub alive: bool,
     /// Whether this node has an open connection to the peer.
     pub linked: bool,
-    /// The highest feature level that the peer supports. `None` until the peer has reported it.
+    /// The highest feature level (cluster protocol version) that the peer supports. `None` until the peer reports it.
     pub level: Option<u32>,
     /// The peer's wall clock minus this node's, measured when the peer's latest frame arrived.
     pub clock_offset_ms: i64,
-    /// The hints that this node holds for the peer.
+    /// The hinted writes that this node has yet to deliver to the peer.
     pub pending: HintCount,
     /// The number of partitions that need anti-entropy with this peer, because a replica missed writes that have no
     /// hint.

@@ -30,17 +30,18 @@ const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(10)
 /// One message of a watch stream. The client receives it as a `WatchResponse` of kv.proto.
 #[derive(Debug)]
 pub struct Notice {
-    /// The partition of the changes.
+    /// The partition that contains the changed keys of this message.
     pub partition: PartitionId,
     pub changes: Vec<Listed>,
     /// Signs the causal context of each changed key, which turns the context into a token for the client.
     pub signer: TokenSigner,
     /// The token that resumes the watch after this message. If empty, the previous token remains valid.
     pub token: Bytes,
-    /// If true, the client must discard its keys of this partition, because all existing keys are sent again.
+    /// If true, the watch of this partition starts over and sends all existing keys again. The client must discard the
+    /// keys that it has received from this partition.
     pub reset: bool,
-    /// Whether the watch has caught up: the client has all requested keys, and every partition is polled for new
-    /// changes.
+    /// Whether the watch has caught up. The client has then received all existing keys that it requested, and the node
+    /// polls every partition for new changes.
     pub live: bool,
     /// Counts this message's changes against the node's memory budget until the message is dropped.
     pub(crate) _reservation: Option<Reservation>,
@@ -79,7 +80,7 @@ type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 struct Watch {
     handle: Arc<Handle>,
     subscription: Subscription,
-    /// When the watch started. The times passed to the subscription are relative to this instant.
+    /// When the watch started. `subscription` measures all times from this instant.
     began: Instant,
     running: FuturesUnordered<BoxFuture<'static, Answered>>,
     unread: Arc<Unread>,
@@ -88,8 +89,8 @@ struct Watch {
 impl Watch {
     async fn next(&mut self) -> Result<Notice, Fault> {
         let unread = Arc::clone(&self.unread);
-        // Requests for memory wait in a queue. Create this request outside the loop, so that the watch does not lose
-        // its place in each iteration.
+        // Memory reservations are granted from a queue. Request the reservation outside the loop, so that the watch
+        // keeps its place in that queue across iterations.
         let mut next_page = pin!(unread.reserve_page());
         loop {
             while self.subscription.reads() > 0
@@ -139,8 +140,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends the watch's poll number `at` to an owner. `reservation` is the memory for the reply. It is needed only if
-    /// the poll fetches changed keys.
+    /// Sends one long poll to a partition's owner. `at` is the poll's index in [`Subscription::polls`]. `reservation`
+    /// is the memory for the reply; only a poll that fetches changed keys needs a reservation.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {

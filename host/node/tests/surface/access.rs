@@ -1,4 +1,5 @@
-//! Credentials, revocation, trial mode, rate limits and the audit log.
+//! Tests access control: credentials, revocation, rate limits, the audit log, and the trial mode in which rights are
+//! not yet enforced.
 
 use super::fake::{CLUSTER_KEY, FakeNode, key, security, until};
 use super::http::{ask, ask_with};

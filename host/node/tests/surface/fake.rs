@@ -299,8 +299,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Simulates an anti-entropy run that finishes at once. The statistics gain two replica comparisons without
-/// differences. They also gain one comparison with repairs, or two if the request covers all partitions.
+/// Simulates an anti-entropy run that finishes at once. The run reports two replica comparisons that found no
+/// differences. It also reports repairs in one comparison, or in two if all partitions were requested.
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };
@@ -309,8 +309,8 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView
     let _ = started.send(SyncStats { demanded: 2, ..before });
 }
 
-/// Simulates a scrub that finds one damaged record. The record is in the requested partition, by default the last
-/// partition. The results also list one older disk fault.
+/// Simulates a scrub that finds one damaged record in the requested partition. Without a requested partition, the
+/// record is in the last partition. The results also list one corruption from an earlier scrub.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
     let fault = |partition, key, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
@@ -416,7 +416,8 @@ pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     (key.keyspace == KeyspaceId(3)).then(|| (5..=upto).map(dot).collect())
 }
 
-/// Injects an error if the request's key is a special name, such as `timeout` or `lost`.
+/// Simulates a failed operation for special test keys. For example, the key `timeout` times out, and the key `lost`
+/// loses its quorum.
 fn fault(key: &Key) -> Result<(), OpError> {
     match &key.partition_key[..] {
         b"timeout" => Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),

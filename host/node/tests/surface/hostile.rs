@@ -67,7 +67,8 @@ async fn invalid_http2_closes_the_connection_and_is_counted() {
         [0xFF; 64].to_vec(),
         b"short".to_vec(),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03 a greeting in TLS".to_vec(),
-        // A frame of 16 MiB, a SETTINGS frame of invalid length, and a DATA frame for a stream that was never opened.
+        // Three invalid HTTP/2 frames: an oversized one (16 MiB), SETTINGS with a wrong length, and DATA for a stream
+        // that was never opened.
         [&preface[..], b"\xff\xff\xff\x00\x00\x00\x00\x00\x01"].concat(),
         [&preface[..], b"\x00\x00\x05\x04\x00\x00\x00\x00\x00hello"].concat(),
         [&preface[..], b"\x00\x00\x00\x04\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x09x"].concat(),
@@ -225,7 +226,7 @@ async fn cancelled_calls_do_not_stop_the_node_from_serving() {
     for round in 1..=200 {
         let request = request(PUT).header("content-type", "application/grpc").body(framed(bytes)).unwrap();
         if sender.ready().await.is_err() {
-            // Closing the connection is also a valid response to a flood.
+            // The node may close a connection that floods it with requests. The test accepts that outcome.
             break;
         }
         let call = tokio::spawn(sender.send_request(request));
@@ -239,8 +240,8 @@ async fn cancelled_calls_do_not_stop_the_node_from_serving() {
     assert_serves(&node).await;
 }
 
-/// When the node refuses a large message, it closes the HTTP/2 stream. The rest of the message still arrives on that
-/// closed stream.
+/// The node refuses an oversized message by closing its HTTP/2 stream. The rest of the message still arrives on the
+/// closed stream, and must not make the node close the connection.
 #[tokio::test]
 async fn large_messages_that_are_refused_do_not_end_the_connection() {
     let node = FakeNode::start().await;
@@ -291,7 +292,8 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 
 #[tokio::test]
 async fn unread_responses_do_not_exhaust_the_memory() {
-    // The node's 1 MiB budget for responses fits five values of 200 KiB. One connection's share fits only one value.
+    // The node's 1 MiB budget for unread responses fits five values of 200 KiB. A single connection may use only part
+    // of the budget, enough for one such value.
     let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();

@@ -72,8 +72,8 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // A `GetRequest` works for all other gRPC methods, because each of their request types also has the key in
-        // field 1.
+        // Send a `GetRequest` to every remaining gRPC method. Their request types also have the key in protobuf field
+        // 1.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };

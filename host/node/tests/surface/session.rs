@@ -47,7 +47,7 @@ impl Client {
         word(&self.results(1).await[0]).1
     }
 
-    /// Receives results until there are at least `count`.
+    /// Reads the session's responses until at least `count` operation results have arrived.
     async fn results(&mut self, count: usize) -> Vec<SessionResult> {
         let mut results = Vec::new();
         while results.len() < count {

@@ -32,7 +32,8 @@ fn has(warnings: &Value, code: Code) -> bool {
     warnings.as_array().unwrap().iter().any(|warning| warning["code"] == code.word() && warning["command"] != "")
 }
 
-/// The warning codes that were found in the admin API, the CLI, the dashboard and the metrics.
+/// The warning codes that the test has checked so far. Each must appear in the admin API, the CLI, the dashboard and
+/// the metrics.
 #[derive(Default)]
 struct Seen(Vec<Code>);
 
@@ -137,7 +138,8 @@ async fn of_memory(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
 }
 
-/// Writes the TLS files of a node whose certificate is valid for one day, and whose CA has signed another CA.
+/// Writes a node's TLS files so that they trigger warnings. The node's certificate is valid for only one day. The CA
+/// file also contains an intermediate certificate.
 fn certificates(home: &Path) -> Tls {
     let file = |name: &str, text: &str| {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(home.join(name)).unwrap();
@@ -177,8 +179,8 @@ async fn of_security(seen: &mut Seen) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics_and_the_dashboard() {
-    // Other tests in this file cover the warning codes `NoReport` and `Hidden`. These two codes concern a single status
-    // response, whereas the other codes concern the node's health.
+    // Mark the warning codes `NoReport` and `Hidden` as checked, because other tests in this file cover them. They
+    // describe gaps in a status response, not the node's health.
     let mut seen = Seen(vec![Code::NoReport, Code::Hidden]);
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;

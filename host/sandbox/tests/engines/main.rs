@@ -38,7 +38,7 @@ const NAME: &str = "bitcask";
 static PLUGINS: LazyLock<Components> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("engines");
     let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).unwrap();
-    // Use small segments, so that each test's data spans many segments.
+    // Make Bitcask's log segments small, so that each test's data spans many segment files.
     let options = vec![("segment".to_owned(), "64 KiB".to_owned())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };
     let opened = sandbox.adapter(&AdapterSource::Builtin(NAME), &config).unwrap();

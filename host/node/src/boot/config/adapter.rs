@@ -20,7 +20,7 @@ pub enum Adapter {
     Fjall,
     /// The built-in adapter that selects RocksDB. It needs the cargo feature `rocksdb`.
     Rocksdb,
-    /// The in-memory engine, for tests and caches. It has no adapter component.
+    /// The in-memory engine, for tests and caches. No adapter plugin is needed to select it.
     Memory,
     /// The built-in adapter that compresses values.
     Compress,
@@ -86,7 +86,7 @@ impl From<Adapter> for Link {
     }
 }
 
-/// The adapters between the node and its engine, starting at the node. The last one selects the engine.
+/// The storage adapters in order, from the node to the storage engine. The last adapter selects the engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdapterChain(pub Vec<Link>);
 

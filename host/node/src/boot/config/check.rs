@@ -11,8 +11,8 @@ use mks_proto::ITEMS_MAX;
 /// The upper bound of the configurable key size. The engine fjall limits keys to 64 KiB, and escaping can double the
 /// size of the partition key.
 const KEY_BYTES_MAX: usize = 16 << 10;
-/// The upper bound of the batch size limit. One gRPC message carries a whole batch, and a larger one would stall a
-/// node.
+/// The largest value that an operator may set for the batch size limit. One gRPC message carries a whole batch, and a
+/// larger message would stall a node.
 const BATCH_BYTES_MAX: usize = 1 << 30;
 /// The minimum memory for the storage engine. With less, the engine spends its time flushing and rereading.
 const STORAGE_BYTES_MIN: u64 = 1 << 20;
@@ -21,7 +21,7 @@ const STORAGE_BYTES_MIN: u64 = 1 << 20;
 const RESERVE_BYTES_MIN: u64 = 256 << 20;
 
 impl Config {
-    /// All validation errors, in the order of the file's sections.
+    /// Returns all validation errors, in the order of the configuration file's sections.
     pub(super) fn complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
         self.check_node(&mut out);

@@ -4,7 +4,8 @@ use super::Config;
 use super::complaint::Complaint;
 use crate::os::memory::{Budget, LIMIT_BYTES_MIN, Machine};
 
-/// The memory limit must hold this many of the largest batches, because a node has several copies of a batch in memory.
+/// The node's memory limit must be at least this many times the maximum batch size. A node keeps several copies of a
+/// batch in memory.
 const BATCHES_IN_LIMIT: u64 = 16;
 
 impl Config {

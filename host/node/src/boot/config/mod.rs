@@ -96,7 +96,7 @@ pub struct Node {
     pub memory_bytes_max: u64,
     /// How long the node keeps serving after SIGTERM, while it reports that it is not ready.
     pub drain_ms: u64,
-    /// Added to the wall clock. Only for tests of clock skew.
+    /// An offset that is added to the node's wall clock, to simulate clock skew in tests.
     pub test_clock_offset_ms: i64,
 }
 
@@ -157,7 +157,8 @@ impl Default for Listen {
 }
 
 impl Listen {
-    /// The addresses that this node advertises. It takes the bound addresses, because a configured port may be 0.
+    /// Returns the addresses that this node advertises. The arguments are the addresses that the listeners actually
+    /// bound, because a configured port of 0 lets the OS choose.
     #[must_use]
     pub fn advertised(&self, client: SocketAddr, peer: SocketAddr, http: SocketAddr) -> Addresses {
         let name = |special: &Option<String>, bound: SocketAddr| match (special, &self.advertise) {
@@ -190,8 +191,9 @@ pub struct Cluster {
     /// The node with this id acts as if `bootstrap` were set, so that all nodes can share one configuration file. Zero
     /// selects no node.
     pub bootstrap_node: NodeId,
-    /// Peer addresses (`host:port`) of some members; one reachable member is enough. With `bootstrap`, the node first
-    /// checks that none of them has a cluster, as it may have lost its disk.
+    /// Peer addresses (`host:port`) of some members; one reachable member is enough. A node with `bootstrap` set first
+    /// checks that none of these peers has a cluster. Its own data directory may be empty only because its disk was
+    /// lost.
     pub join: Vec<String>,
     /// The number of nodes that must join before the ring is formed. Only the bootstrap node's value applies.
     #[serde(rename = "initial_nodes", alias = "expect")]
@@ -199,9 +201,10 @@ pub struct Cluster {
     /// The cluster has 2^`partition_bits` partitions, which can't be changed later. Only the bootstrap node's value
     /// applies.
     pub partition_bits: u8,
-    /// The time after which the epoch advances, if no change has advanced it.
+    /// The cluster starts a new epoch after this many seconds, unless a configuration change starts one earlier.
     pub epoch_period_s: u64,
-    /// Whether a node that joins a formed cluster gets partitions at once. The epoch log leader's value applies.
+    /// Whether a node that joins an existing cluster gets partitions at once. Only the setting on the Raft leader
+    /// applies.
     pub join_policy: JoinPolicy,
     /// The command to start a node that is down, as suggested in warnings. `{node}` stands for the node's id.
     pub start_command: String,
@@ -252,7 +255,8 @@ pub struct Storage {
     pub earlier: Vec<Link>,
     /// A second engine on trial. It gets the same write batches and is compared with the store, but serves no reads.
     pub shadow: Option<Link>,
-    /// The memory for the engine's block cache and write buffers together. The adapter divides it.
+    /// The total memory for the storage engine's block cache and write buffers. The engine's adapter divides the memory
+    /// between the two.
     #[serde(deserialize_with = "size::setting")]
     pub memory_bytes: u64,
     /// The disk space that must stay free. Below it, writes are rejected and reads still work. fjall may reserve more.
@@ -324,7 +328,8 @@ pub struct Traces {
     pub endpoint: Option<String>,
 }
 
-/// `[limits]`: a serde remote definition of [`Limits`]. The compiler checks that both have the same fields.
+/// Tells serde how to read the section `[limits]` into [`Limits`], a type of another crate. The compiler checks that
+/// this struct and [`Limits`] have the same fields.
 #[derive(Deserialize)]
 #[serde(remote = "Limits", default = "Limits::default", deny_unknown_fields)]
 struct LimitFields {

@@ -48,7 +48,7 @@ pub enum KeyError {
     #[error("the key file {} contains {problem}", .path.display())]
     Malformed {
         path: PathBuf,
-        /// Describes the malformed key without revealing it.
+        /// What is wrong with the key's format. The text does not reveal the key.
         problem: String,
     },
     /// The file could not be read or created.
@@ -127,7 +127,7 @@ fn parse(text: &str) -> Result<[u8; 32], String> {
     bytes.try_into().map_err(|_| format!("{length} bytes; a key is 32 bytes"))
 }
 
-/// Decodes exactly 64 hex digits. Text of another length may be valid base64.
+/// Decodes a key of exactly 64 hex digits. Returns `None` for any other text, which may still be a base64 key.
 fn unhex(text: &str) -> Option<Vec<u8>> {
     if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -160,7 +160,7 @@ impl Config {
         self.cluster.second_key_file.as_deref().map(read_key).transpose()
     }
 
-    /// The cluster key, if one exists. `None` for a bootstrap node that generates it at its first start.
+    /// Returns the cluster key. Returns `None` on a bootstrap node that has yet to generate the key at its first start.
     pub(super) fn existing_key(&self) -> Result<Option<ClusterKey>, KeyError> {
         if let Some(key) = &self.cluster.key {
             return Ok(Some(key.clone()));

@@ -25,9 +25,9 @@ pub const RENAMED: [(&str, &str); 6] = [
 pub struct Sources {
     /// The TOML file, if there is one.
     pub file: Option<PathBuf>,
-    /// Environment variables; those of other programs are ignored.
+    /// The process's environment variables. Variables that are not settings of this node are ignored.
     pub environment: Vec<(String, String)>,
-    /// Flags of the command line, in order.
+    /// The command-line flags, in the order in which the operator gave them.
     pub flags: Vec<Flag>,
 }
 
@@ -49,7 +49,7 @@ pub struct ConfigError {
     pub problems: Vec<Problem>,
 }
 
-/// One invalid setting.
+/// An error in one setting of the node's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
     /// Where the setting came from: `mks.toml:12`, `environment variable MKS_NODE__ID` or `--id`. Empty if it was not
@@ -90,10 +90,11 @@ impl Config {
         Self::read(sources, |_| Vec::new())
     }
 
-    /// Like [`Self::load`], but also reads the keys and checks the data directory. It creates no files.
+    /// Loads the configuration like [`Self::load`]. Also reads the key files and checks the data directory, without
+    /// creating any file.
     ///
     /// # Errors
-    /// Those of [`Self::load`], and the errors that would end a start before it opens the store.
+    /// If a setting is invalid, or if a file or directory that the configuration names is unusable.
     pub fn check(sources: &Sources) -> Result<Self, ConfigError> {
         Self::read(sources, Self::file_complaints)
     }
@@ -117,7 +118,7 @@ impl Config {
             }
             layers.finish(extra_checks)
         };
-        // A misspelled environment variable may be the reason why a setting is missing.
+        // Add the misspelled environment variables to the error. Such a variable may be why a setting is missing.
         read().map_err(|mut error: ConfigError| {
             error.problems.extend(sources.ignored());
             error
@@ -136,7 +137,8 @@ impl Config {
 }
 
 impl Sources {
-    /// Reports environment variables that have no effect, but would be settings with one more underscore.
+    /// Reports environment variables that are ignored because an underscore is missing, such as `MKS_NODE_ID` for
+    /// `MKS_NODE__ID`.
     #[must_use]
     pub fn ignored(&self) -> Vec<Problem> {
         let is_set = |name: &str| self.environment.iter().any(|(other, _)| other == name);
@@ -157,13 +159,13 @@ impl Sources {
     }
 }
 
-/// The current name of a setting that may have been renamed.
+/// Maps the old name of a renamed setting to its current name. Returns any other name unchanged.
 fn present_name(field: &str) -> &str {
     RENAMED.iter().find(|(earlier, _)| *earlier == field).map_or(field, |(_, present)| present)
 }
 
-/// Whether `field` is the name of a setting. It deserializes a dummy value, and checks only for an "unknown field"
-/// error.
+/// Whether `field` is the name of a setting. The check deserializes a configuration with a dummy value for `field`.
+/// Only serde's "unknown field" error means that the setting does not exist.
 fn is_setting(field: &str) -> bool {
     let mut table = toml::Table::new();
     insert(&mut table, field, toml::Value::Table(toml::Table::new()))
@@ -177,7 +179,7 @@ fn field_of_variable(name: &str) -> Option<String> {
     rest.contains("__").then(|| rest.to_lowercase().replace("__", "."))
 }
 
-/// The sources merged so far. The merged table always deserializes to `config`.
+/// The configuration sources (file, environment, flags) merged so far. `config` is always `table` in deserialized form.
 #[derive(Default)]
 struct Layers {
     table: toml::Table,
@@ -211,8 +213,8 @@ impl Layers {
         Ok(())
     }
 
-    /// Sets one setting from text. Its type is unknown here, so the text is tried as TOML, as a string, and as a
-    /// comma-separated list. If all fail, the first error is reported.
+    /// Sets one setting from text. The setting's type is unknown here, so three readings are tried: a TOML value, a
+    /// string, and a comma-separated list. If none fits, the first error is returned.
     fn set(&mut self, origin: &str, field: &str, text: &str) -> Result<(), ConfigError> {
         let field = present_name(field);
         let mut first_error: Option<toml::de::Error> = None;
@@ -239,7 +241,8 @@ impl Layers {
         Err(ConfigError::one(origin, format!("{field}{shown}: {reason}")))
     }
 
-    /// Validates the merged configuration. `extra_checks` runs only if the basic checks pass.
+    /// Validates the merged configuration. If it is valid, also runs the caller's `extra_checks`, such as checks of
+    /// files.
     fn finish(self, extra_checks: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
         let mut complaints = self.config.complaints();
         if complaints.is_empty() {

@@ -15,7 +15,7 @@ fn load(text: &str, environment: &[(&str, &str)], flags: &[(&str, &str, &str)]) 
             .map(|(name, field, value)| Flag { name: (*name).into(), field: (*field).into(), value: (*value).into() })
             .collect(),
     });
-    // Strip the random name of the directory, so that the tests can compare the origin.
+    // Errors name the configuration file by its path. Strip the temporary directory, whose name is random.
     result.map_err(|mut error| {
         for problem in &mut error.problems {
             problem.origin = problem.origin.replace(&format!("{}/", dir.path().display()), "");
@@ -65,7 +65,8 @@ fn a_variable_takes_the_type_that_its_field_has() {
     assert!(!config.metrics.enabled);
 }
 
-/// Invalid files, each with fragments of its one error message. The message must start with the first fragment.
+/// Pairs of an invalid configuration file and the fragments that its error message must contain. Each file causes one
+/// error, whose message must start with the first fragment.
 const BAD_FILES: &[(&str, &[&str])] = &[
     ("[node]\nid = 1\nwieght = 3\n", &["mks.toml:3: ", "unknown field `wieght`", "`weight`"]),
     ("[node]\nid = 1\n\n[nodes]\nid = 2\n", &["mks.toml:4: ", "unknown field `nodes`", "`node`"]),
@@ -245,7 +246,8 @@ fn a_renamed_setting_still_works_under_its_old_name() {
     assert!(error.contains("mks.toml:5: cluster.initial_nodes"), "{error}");
 }
 
-/// The settings of a section, taken from serde's error message for an unknown field.
+/// Returns the names of all settings in a configuration section. They are parsed from serde's "unknown field" error,
+/// which lists the valid names.
 fn fields(section: &str) -> Vec<String> {
     let error = toml::from_str::<Config>(&format!("[{section}]\nno_such_field = 1\n")).unwrap_err();
     let (_, list) = error.message().split_once("expected ").unwrap();
@@ -281,7 +283,7 @@ fn the_example_documents_every_setting() {
     let table: toml::Table = toml::from_str(&uncommented).unwrap();
     assert_eq!(sections().len(), table.len());
     for section in sections() {
-        // The example omits settings that exist only for tests, and the old names of renamed ones.
+        // The example configuration file omits test-only settings, and the old names of renamed settings.
         let is_earlier = |field: &str| RENAMED.iter().any(|(earlier, _)| *earlier == format!("{section}.{field}"));
         let shown = |field: &String| !field.starts_with("test_") && !is_earlier(field);
         for field in fields(&section).into_iter().filter(shown) {

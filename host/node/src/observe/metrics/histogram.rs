@@ -13,7 +13,7 @@ pub(super) struct Histogram(Arc<Inner>);
 struct Inner {
     /// The inclusive upper bounds of the buckets, ascending.
     bounds: Vec<u64>,
-    /// One count for each bound, and one for all larger values.
+    /// The number of observations in each bucket. An extra last bucket counts the values above the highest bound.
     counts: Vec<AtomicU64>,
     sum: AtomicU64,
     /// Observed values are divided by this factor for export. For example, 1e6 converts microseconds to seconds.
@@ -31,7 +31,8 @@ impl Histogram {
         Self(Arc::new(Inner { bounds, counts, sum: AtomicU64::new(0), scale }))
     }
 
-    /// A histogram that observes microseconds and exports seconds, from 32 us to 6 s.
+    /// Creates a latency histogram with buckets from 32 us to 6 s. Latencies are recorded in microseconds and exported
+    /// in seconds.
     pub(super) fn latency() -> Self {
         let bounds = LATENCY_OCTAVES.flat_map(|octave| [1 << octave, 3 << (octave - 1)]).collect();
         Self::new(bounds, 1e6)

@@ -22,7 +22,7 @@ macro_rules! label {
         }
 
         impl $name {
-            /// All values of the label, in declaration order.
+            /// All values that this metric label can have, in declaration order.
             pub const ALL: [Self; $count] = [$(Self::$variant,)*];
 
             /// The label's value as it appears in `/metrics`.
@@ -41,7 +41,7 @@ macro_rules! label {
 }
 
 label!(
-    /// How an operation ended.
+    /// The metric label for the result of a client operation.
     Outcome, "outcome", 11, {
         Ok = "ok",
         /// A read found no value for the key.
@@ -68,7 +68,7 @@ label!(
 );
 
 label!(
-    /// The listener on which an input arrived.
+    /// The metric label for the port on which the node received network input.
     Surface, "surface", 4, {
         /// The gRPC port for clients.
         Grpc = "grpc",

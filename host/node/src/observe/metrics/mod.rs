@@ -162,7 +162,7 @@ impl Metrics {
         self.latency[kind as usize].observe(latency_us);
     }
 
-    /// Records the latency of an operation that this node coordinated, and the outcome that `reply` shows.
+    /// Records the latency and outcome of an operation that this node coordinated. The outcome is derived from `reply`.
     pub fn reply(&self, kind: OperationKind, reply: &Reply, latency_us: u64) {
         self.operation(kind, Outcome::of(reply), latency_us);
     }
@@ -172,7 +172,7 @@ impl Metrics {
         self.malformed[surface as usize].inc();
     }
 
-    /// The number of malformed inputs that arrived on the listener `surface`.
+    /// The number of malformed inputs that the node has received on one of its ports.
     #[must_use]
     pub fn malformed_count(&self, surface: Surface) -> u64 {
         self.malformed[surface as usize].get()
@@ -281,14 +281,15 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all registered metrics plus the extra `samples`. A component can pass its samples here instead of
-    /// registering, which would keep the component alive.
+    /// Encodes all registered metrics, plus the given extra samples. Use this for a component that must not be
+    /// registered, because the registry would keep the component from being dropped.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");
         more.register_collector(Box::new(Scraper::new(Box::new(move || samples.clone()))));
         let mut out = String::with_capacity(16 << 10);
-        // Writing to a `String` can't fail. If an encoder fails, the output up to that point is kept.
+        // Only a metric's encoder can fail here, not the write to the `String`. Keep the metrics encoded before a
+        // failure.
         if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }
@@ -387,7 +388,7 @@ fn commits(registry: &mut Registry) -> Histogram {
     histogram
 }
 
-/// Increments each counter by the difference between its values in `now` and `before`.
+/// Increments each counter by the growth of its statistic between the snapshots `before` and `now`.
 fn add_deltas<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N]) {
     for (counter, (now, before)) in counters.iter().zip(now.into_iter().zip(before)) {
         counter.inc_by(now - before);

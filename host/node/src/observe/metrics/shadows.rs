@@ -15,7 +15,7 @@ const COUNTERS: [CounterSpec; 4] = [
     ("shadow_dropped", "Conflicts that were not sent to the shadow", |f| f.dropped),
 ];
 
-/// The current values of all trial counters, for each keyspace that has a plugin on trial.
+/// Returns the counters of each keyspace's shadow plugin, which runs on trial beside the active plugin.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {

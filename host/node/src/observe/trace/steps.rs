@@ -17,7 +17,7 @@ const OPEN_MAX: usize = 4_096;
 /// A span whose request or disk job never gets a response is ended after this time.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The request, message or disk job whose completion ends a tracing span.
+/// Identifies the work that a tracing span measures: a client request, a peer message or a disk job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Work {
     Request(Ticket),
@@ -77,8 +77,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A timer triggers a hedged read, so the read has no parent span of its own. Reuse the parent span of
-                // another message of the same operation.
+                // A hedged read is sent from a timer, and timers have no span. So take the parent span from an earlier
+                // message of the same operation.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
@@ -125,7 +125,7 @@ impl Steps {
     }
 }
 
-/// The span name of a message. `None` for messages that no client request causes.
+/// Returns the name of the tracing span for a peer message. `None` for background messages, which are not traced.
 const fn verb(message: &Message) -> Option<&'static str> {
     match message {
         Message::Write { .. } => Some("write"),

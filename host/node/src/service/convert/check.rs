@@ -20,7 +20,7 @@ use mks_logic::protocol::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Validates protobuf requests and converts them into requests of the logic.
+/// Validates protobuf requests and converts them into requests for the node's state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Checker<'a> {
     limits: &'a Limits,
@@ -31,7 +31,7 @@ pub struct Checker<'a> {
     is_preview: bool,
 }
 
-/// Validates a request with the caller's current rights.
+/// Validates a request, and authorizes it against the rights that the caller has at this moment.
 pub(crate) fn check<T>(
     handle: &Handle,
     caller: &Caller,
@@ -42,7 +42,7 @@ pub(crate) fn check<T>(
 }
 
 impl<'a> Checker<'a> {
-    /// Creates a checker without a transport timeout. If `permit` is `None`, rights are not checked.
+    /// Creates a request validator. If `permit` is `None`, the caller's access rights are not checked.
     #[must_use]
     pub const fn new(limits: &'a Limits, state: &'a State, tokens: &'a Tokens, permit: Option<&'a Permit<'a>>) -> Self {
         Self { limits, state, tokens, permit, timeout: None, is_preview: false }
@@ -314,7 +314,8 @@ impl<'a> Checker<'a> {
         Ok(Some(expires_ms.saturating_sub(now_ms)))
     }
 
-    /// The shorter of the request's own deadline and the transport's timeout.
+    /// Returns the time allowed for a request: its field `deadline_ms` or the gRPC call's timeout, whichever is
+    /// shorter.
     fn deadline_ms(self, own: Option<u64>) -> Result<Option<u64>, Fault> {
         let max = self.limits.deadline_max_ms;
         match own {
@@ -355,15 +356,15 @@ fn quorum(what: &str, asked: u32, keyspace: &Keyspace) -> Result<u8, Fault> {
     }
 }
 
-/// Validates the write option `node_confirms`. In the protocol, zero means that the option is unset.
+/// Validates the option `node_confirms`, the number of zones that a quorum must span. Zero means no requirement.
 fn node_confirms(asked: u32, keyspace: &Keyspace) -> Result<Option<u8>, Fault> {
     if asked == 0 { Ok(None) } else { quorum("node_confirms", asked, keyspace).map(Some) }
 }
 
-/// Converts a protobuf durability. `None` means the keyspace's default.
+/// Converts the protobuf enum `Durability`. Returns `None` if it is unspecified, so the keyspace's default applies.
 ///
 /// # Errors
-/// If this node does not know the number.
+/// If `number` is not an enum value that this node knows.
 pub(crate) fn durability(number: i32) -> Result<Option<port::Durability>, Fault> {
     match v1::Durability::try_from(number) {
         Ok(v1::Durability::Unspecified) => Ok(None),

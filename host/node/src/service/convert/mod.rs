@@ -1,5 +1,5 @@
-//! Converts between protobuf messages and the logic's requests and replies. Every request is validated here before it
-//! reaches the event loop.
+//! Converts between protobuf messages and the requests and replies of the node's state machine. Every request is
+//! validated here before it reaches the event loop.
 
 mod check;
 mod list;
@@ -131,8 +131,8 @@ fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> Writ
     WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
-/// Builds the response to a get from the key's versions. If the key is absent, returns the causal context token as the
-/// error.
+/// Builds the response to a get from the key's versions. If the key is absent, returns `Err` with the key's causal
+/// context token.
 fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
     let mut versions = versions.into_iter().map(|version| Version {
         value: version.value.unwrap_or_default(),

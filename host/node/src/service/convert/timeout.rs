@@ -4,7 +4,7 @@ use crate::format::fault::{Fault, Reason};
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// The client's timeout is divided by this number to get the time reserved for sending the response.
+/// The node reserves 1/`TRAVEL_SHARE` of a client's timeout for the response to travel back to the client.
 const TRAVEL_SHARE: u32 = 20;
 
 /// The time that the node may spend on a call so that its response arrives before the client times out. `None` if the

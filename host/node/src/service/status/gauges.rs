@@ -20,7 +20,7 @@ fn gauge(name: &'static str, help: &'static str, value: u64) -> Sample {
     plain(name, help, SampleKind::Gauge, value)
 }
 
-/// Gauges for one scrape.
+/// Returns the current state of the node and its cluster as Prometheus gauges.
 #[must_use]
 pub fn gauges(handle: &Handle) -> Vec<Sample> {
     let (state, store) = (handle.state.load(), handle.store_stats());

@@ -10,12 +10,15 @@ use std::collections::BTreeMap;
 
 /// The node warns if tombstone GC lags by more than this many epochs.
 ///
-/// Some lag is normal. A member needs two epochs to report an epoch's writes and hints as finished, or up to four after
-/// a restart. Only epochs that the timer starts are counted. Configuration changes can start many epochs within
-/// seconds.
+/// Some lag is normal. GC waits for each member to report an epoch's writes and hints as finished. That report takes
+/// two epochs, or up to four after a restart.
+///
+/// The lag counts only the epochs that the periodic timer starts, because configuration changes can start many epochs
+/// within seconds.
 const LAG_USUAL: u64 = 8;
 
-/// The warning that tombstone GC has waited unusually long. Moving partitions are ignored, because they wait by design.
+/// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
+/// ignored, because GC pauses for them by design.
 pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
     let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
     let watermark = state.partitions().filter(stays).map(|partition| state.watermark(partition).epoch).min();
@@ -42,8 +45,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // A lag of two epochs is normal for tombstone GC. A member needs two epochs to report that its earlier writes and
-    // hints are finished.
+    // Tombstone GC normally lags by two epochs, so report only a larger lag. Each member takes two epochs to confirm
+    // that an epoch's writes and hints are finished.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -90,8 +93,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node holds up tombstone GC. GC waits for each node to report an epoch's writes and hints as
-/// finished.
+/// Explains why this node has not yet reported an epoch's writes and hints as finished. Tombstone GC waits for that
+/// report from every node.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

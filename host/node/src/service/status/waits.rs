@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// share one cause.
 const STUCK_SHOWN_MAX: usize = 3;
 
-/// Describes the changes in progress and what they wait for. Empty if all requested changes are complete.
+/// Describes the membership changes in progress, and what each change waits for. Empty if no change is pending.
 #[must_use]
 pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     if state.ring.is_none() {

@@ -27,13 +27,14 @@ impl std::fmt::Debug for RetryingStore {
 }
 
 impl RetryingStore {
-    /// Wraps `store`. Retries are off at first, so that a starting node reports a full disk immediately.
+    /// Wraps `store`. Writes are not yet retried on a full disk, so that a starting node reports the error immediately.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self { store, waits: AtomicBool::new(false) }
     }
 
-    /// Turns retries on or off. Turning them off fails the waiting writes, so that the node can stop.
+    /// Sets whether writes are retried while the disk is full. Turning retries off fails the blocked writes, so that
+    /// the node can stop.
     pub fn set_waiting(&self, waits: bool) {
         self.waits.store(waits, Ordering::Release);
     }
@@ -50,7 +51,7 @@ impl Read for RetryingStore {
 }
 
 impl Store for RetryingStore {
-    /// Blocks while the disk is full.
+    /// Writes the batch. If retries are on, blocks until a full disk has free space again.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         let (mut waited, mut failed) = (false, false);
         loop {
