@@ -17,10 +17,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Interval between beacons (markers that detect lost writes). Writes after the last synced one can be lost undetected.
+/// Interval between beacons, the marker records that detect lost writes. The loss of writes that are newer than the
+/// last synced beacon is not detected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// Size of the file that holds the last synced marker's number and its hash. A disk writes so few bytes atomically.
+/// Size of the file that detects lost writes, bytes. The file holds the number of the last synced marker record, and a
+/// hash of that number. A disk writes so few bytes atomically.
 const FILE_BYTES: usize = 16;
 
 /// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
@@ -29,7 +31,7 @@ pub(crate) struct Beacons {
     file: File,
     /// Number of the newest marker record that was written to the engine.
     written: AtomicU64,
-    /// Number of the newest marker record that an fsync has made durable.
+    /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
     synced: AtomicU64,
 }
 
@@ -92,7 +94,8 @@ impl Beacons {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Saves to a file that an fsync has made the marker record (beacon) `number` durable. Calls must not overlap.
+    /// Saves `number` to a file as the newest durable beacon (a marker record that detects lost writes). Calls must not
+    /// overlap.
     pub(crate) fn mark_synced(&self, number: u64) {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;

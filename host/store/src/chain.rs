@@ -8,12 +8,12 @@
 //! stores a value in one of two formats:
 //!
 //! ```text
-//! 1, length, packed                      up to PART_BYTES
-//! 2, length, lengths of the packed parts, packed parts
+//! 1, length, encoded                     up to PART_BYTES
+//! 2, length, lengths of the encoded parts, encoded parts
 //! ```
 //!
-//! All lengths are varints. The first is the length of the unpacked value. It bounds the output of a call in advance,
-//! and is checked after unpacking.
+//! The first byte names the format. All lengths are varints. `length` is the size of the value before encoding. It
+//! bounds the output of a call in advance, and is checked after decoding.
 
 use crate::engine::KEYS_END;
 use bytes::{BufMut, Bytes};
@@ -239,11 +239,11 @@ fn split(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     (0..parts_of(value.len())).map(|i| &value[i * PART_BYTES..value.len().min((i + 1) * PART_BYTES)])
 }
 
-/// Groups values, with long ones split into parts, into adapter calls of bounded size.
+/// Groups values into adapter calls of bounded size. Long values are split into parts.
 #[derive(Default)]
 struct Calls {
     calls: Vec<Rows>,
-    /// Size of the data in the last adapter call so far, measured before encoding, bytes.
+    /// Bytes of values in the adapter call that is being assembled, measured before encoding.
     bytes: usize,
 }
 

@@ -29,7 +29,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// Marks an engine as a plugin, as a prefix of its name in the file that records which engine wrote a store.
+/// Prefix of a plugin engine's name in the file that records which engine wrote a store.
 const COMPONENT: &str = "component ";
 
 /// Free space that a store must leave on the disk, bytes: `reserve_bytes`, or more if fjall's compactions need more.

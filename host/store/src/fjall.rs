@@ -46,7 +46,8 @@ use std::sync::Arc;
 use write_back::{PacingFilter, WriteBack};
 
 /// All keyspaces flush when fjall's full journals reach this total size, bytes. The value is fjall's minimum, and the
-/// size of one journal. So a start usually replays only one journal, which takes most of the startup time.
+/// size of one journal. Replaying journals takes most of the startup time, and this limit usually leaves only one to
+/// replay.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
 /// Minimum number of fjall workers.
@@ -352,9 +353,9 @@ impl Engine for Fjall {
     fn sync(&self) -> Result<(), StoreError> {
         // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
         self.journal_sync.sync()?;
-        // fjall's `persist` writes nothing here, but fails if a worker of fjall has failed. So it also reports a write
-        // error in a journal that this store has not opened for syncing yet. It misses an error only in the moment
-        // before the worker marks the database as failed.
+        // fjall's `persist` writes nothing here, but fails if a worker thread of fjall has failed. So the call also
+        // reports a write error in a journal that the store has not yet opened for syncing. An error is missed only in
+        // the moment before the worker marks the database as failed.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

@@ -38,8 +38,8 @@ pub(crate) struct Guard {
     // Fields drop in order: the engine must close its files before `disk` releases the directory lock.
     engine: Arc<dyn Engine>,
     disk: Option<Disk>,
-    /// The mirror engine, if any. Stopped on drop, as its thread holds the only other references to `engine` and
-    /// `write_lock`.
+    /// The shadow (mirror) engine, if any. Dropping the store stops the shadow, because the shadow's thread would keep
+    /// `engine` and `write_lock` alive.
     shadow: Option<Shadow>,
     health: Health,
     write_lock: Arc<Mutex<WriterState>>,
@@ -222,7 +222,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Syncs the store with a final marker for detecting lost writes. Does nothing if the store was not written to.
+    /// Writes a final beacon (a marker record that detects lost writes), and syncs the store. Does nothing if no batch
+    /// was written since the store was opened.
     fn close(&self) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let batches = self.written.load(Ordering::Acquire);
@@ -343,7 +344,8 @@ mod tests {
     use super::*;
     use crate::files::LockOutcome;
 
-    /// A `reserve` of `u64::MAX` simulates a full disk, and 0 a disk with free space.
+    /// Creates the disk state for a test. `reserve` is the space that must stay free: `u64::MAX` simulates a full disk,
+    /// and 0 a disk with free space.
     fn disk(directory: &std::path::Path, reserve: u64) -> Disk {
         let Ok(LockOutcome::Acquired(lock)) = Lock::take(&directory.join(format!("lock-{reserve}"))) else {
             panic!("a new lock")

@@ -17,7 +17,8 @@ pub enum Engine {
     RocksDb,
     /// An in-memory sorted map without persistence, for tests and benchmarks.
     Memory,
-    /// A WebAssembly plugin, identified by its name. The double reference keeps `Engine` small, as errors contain it.
+    /// An engine that runs as a WebAssembly plugin, identified by its name. `&&str` is half the size of `&str`, which
+    /// keeps the errors that contain an `Engine` small.
     Component(&'static &'static str),
 }
 
@@ -46,8 +47,8 @@ impl Engine {
     /// # Errors
     /// If `name` is the name of a native engine.
     pub fn component(name: &str) -> Result<Self, String> {
-        /// Interned names of plugin engines. They are never freed, but only a configuration or an existing store adds
-        /// one.
+        /// Interned names of plugin engines. The names are never freed. They are few, because they come only from the
+        /// configuration and from existing stores.
         static NAMES: Mutex<Vec<&&str>> = Mutex::new(Vec::new());
         if name.parse::<Self>().is_ok() {
             return Err(format!("{name} is a native storage engine; a component can't have the same name"));

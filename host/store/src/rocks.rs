@@ -120,7 +120,7 @@ fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     database.set_max_total_wal_size(JOURNALS_BYTES_MAX);
     // Replay the WAL up to the first invalid record. The store's own startup check detects if synced writes were lost.
     database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    // Detect a WAL file that is missing entirely, which leaves no invalid record.
+    // Detect a missing WAL file. Replay alone would not notice the gap, because all remaining records are valid.
     database.set_track_and_verify_wals_in_manifest(true);
     database.set_bytes_per_sync(WRITE_BACK_BYTES);
     database.set_wal_bytes_per_sync(WRITE_BACK_BYTES);

@@ -200,7 +200,8 @@ struct Queue {
 /// The request to shut the shadow (mirror) engine down, after the primary store has closed.
 #[derive(Clone, Copy)]
 struct Closing {
-    /// The primary store's final write position (beacon number), if it closed cleanly.
+    /// The number of the primary store's last beacon (a marker record that detects lost writes). `None` unless the
+    /// primary closed cleanly.
     beacon: Option<u64>,
     /// The deadline for the shadow engine to apply its queued writes.
     until: Instant,

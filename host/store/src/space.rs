@@ -33,7 +33,7 @@ pub(crate) struct SpaceMonitor {
     opened: Instant,
     /// Time of the last check of free space, in milliseconds since `opened`.
     checked_ms: AtomicU64,
-    /// Bytes of batches since the last check of free space.
+    /// Bytes of write batches since free disk space was last checked.
     unchecked_bytes: AtomicU64,
     /// Whether free disk space was below the reserved amount at the last check.
     short: AtomicBool,
@@ -78,8 +78,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes may use half of the disk reserve before the engine reclaims any space. So the disk counts as
-            // exhausted only when an eighth of the reserve is left.
+            // Deletes write tombstones, which may fill half of the reserved disk space before compactions free any. So
+            // the threshold for an exhausted disk is lower: an eighth of the reserve.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

@@ -276,8 +276,8 @@ fn copy(
     Ok(digests)
 }
 
-/// Reads the copy back and compares its digests with `copied`. The old store is deleted afterwards, so every byte must
-/// match.
+/// Reads the migrated store back, and compares its digests with those computed while copying (`copied`). The old store
+/// is deleted afterwards, so every byte must match.
 fn check(
     home: &StoreDirectory<'_>,
     new: &Side<'_>,

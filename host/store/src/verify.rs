@@ -102,7 +102,8 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     Ok(verified)
 }
 
-/// Opens the current store in `home`. Returns the engine, how the store was written, and its write position (beacon).
+/// Opens the current store in `home`. Returns the opened engine, the recorded engine name and adapter formats, and the
+/// number of the last beacon (a marker record that detects lost writes).
 fn start(home: &StoreDirectory<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
     let marker = Marker::read(home, &home.live())?;
     if !options.has(marker.stack.engine) {

@@ -186,8 +186,9 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // A failed write may leave some bytes at the end of the file, so truncate them. First cache the file's real
-            // length. If the truncation fails, an outdated length would make the host skip the plugin's own truncation.
+            // Truncate any bytes that the failed write left at the end of the file. Cache the file's real length first,
+            // in case this truncation fails. With an outdated length, the host would skip a later truncation that the
+            // plugin requests.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// How often level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
+/// Interval between checks of the LSM tree's level 0: while a compaction is due (`BUSY`), and otherwise (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 

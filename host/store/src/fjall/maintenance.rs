@@ -100,8 +100,8 @@ fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> 
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if collected.elapsed() >= IDLE_PERIOD {
-            // fjall assigns an SSTable's id shortly before it creates the file, so wait one polling interval before
-            // opening a new path.
+            // fjall assigns an SSTable's id shortly before creating the file. So open a new SSTable only one polling
+            // interval after its id was seen.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
             trash.collect()?;

@@ -17,15 +17,15 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// A mock adapter that XORs each value with `mask`. It prepends the mask and appends a checksum of the row's name and
-/// value, to detect foreign and corrupt values.
+/// A mock storage adapter that XORs each value with `mask`. The output starts with the mask, which identifies values of
+/// another adapter. It ends with a checksum of the row's name and value, which detects corruption.
 #[derive(Default)]
 struct Mask {
     form: String,
     mask: u8,
     fault: AtomicU8,
     calls: AtomicUsize,
-    /// The number of values and the bytes in the largest call that the mock adapter has received.
+    /// The highest number of values, and the highest number of bytes, that the mock adapter has received in one call.
     largest: Mutex<(usize, usize)>,
 }
 
@@ -239,7 +239,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Bypass the adapters: overwrite `b` with the stored value of `c`, and `a` with garbage.
+        // Corrupt two records behind the adapters: key `b` gets the stored value of key `c`, and key `a` gets garbage.
         without_adapters(directory.path(), |store| {
             let c = store.get(Table::Records, b"c").unwrap().unwrap();
             let batch = vec![put(Table::Records, "b", c), put(Table::Records, "a", "\u{1}")];
@@ -278,8 +278,8 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Flip a bit in the stored XOR mask, which acts as the adapter's key id. It follows the format byte and the
-        // length.
+        // Flip a bit in the mock adapter's XOR mask, which plays the role of an encryption key id. In the stored value,
+        // the mask follows the format byte and the length.
         let mut flipped = Vec::new();
         without_adapters(directory.path(), |store| {
             flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();

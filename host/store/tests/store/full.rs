@@ -77,7 +77,7 @@ fn a_full_disk_is_reported_early_and_writes_resume_when_space_is_freed() {
             n += 1;
             assert!(n < 100_000, "{engine}: the disk never runs full");
             if n % 1_000 == 0 {
-                // Fill the disk from outside too, because an engine that compacts well would never fill it.
+                // Also grow a ballast file, because an engine that compacts well would never fill the disk on its own.
                 grow(&ballast);
             }
             if let Err(e) = store.apply(history::batch(n), Durability::Os) {

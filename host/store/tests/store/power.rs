@@ -38,7 +38,7 @@ fn synced_writes_survive_power_cuts() {
             let Some(session) = disk.mount(mountpoint.path()) else { return };
             let directory = mountpoint.path().join("store");
             let mut writer = Writer::start(engine, &directory, Durability::Sync);
-            // Every fifth cut happens while the store is being opened or created.
+            // Every fifth power cut happens while the store is being opened or created.
             if cut % 5 != 0 {
                 assert!(writer.wait_for_ack(), "{engine}: the writer starts before cut {cut}");
             }

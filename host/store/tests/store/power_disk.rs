@@ -155,7 +155,8 @@ impl State {
         Ok(())
     }
 
-    /// Counts a rename of a directory, and returns the scheduled power cut if this rename triggers it. Ignores files.
+    /// Counts down to the scheduled power cut if the renamed inode `ino` is a directory. Returns the cut when it is
+    /// due.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan

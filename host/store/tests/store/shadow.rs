@@ -118,7 +118,8 @@ fn a_shadow_needs_no_backfill_after_a_clean_restart() {
     }
 }
 
-/// One of 3,000 extra keys, whose values are large enough that the backfill of the shadow engine takes many steps.
+/// Returns one of 3,000 filler keys. Tests store large values under these keys, so that copying the data to the shadow
+/// (mirror) engine takes many steps.
 fn bulk_key(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
