@@ -302,6 +302,7 @@ impl Store for Guard {
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             stall_us: self.stall_us.load(Ordering::Relaxed),
             shadow: self.shadow.as_ref().map(Shadow::stats),
+            reclaim: mks_logic::port::ReclaimStats::default(),
         }
     }
 }

@@ -11,6 +11,6 @@ pub use data_type::{DataTypes, NewState, TypeError};
 pub use engine::{FileError, Files, Page, PluginEngine, StartEngine};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 pub use store::{
-    BACK_ROWS, Batch, Change, DiskSpace, Durability, FreeSpace, Read, ShadowState, ShadowStats, Store, StoreError,
-    StoreStats, Table, Visit,
+    BACK_ROWS, Batch, Change, DiskSpace, Durability, FreeSpace, Read, ReclaimStats, ShadowState, ShadowStats, Store,
+    StoreError, StoreStats, Table, Visit,
 };

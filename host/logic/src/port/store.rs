@@ -125,6 +125,25 @@ pub trait Store: Read + Send + Sync {
     /// and all calls fail with `Fatal` until the store is reopened.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError>;
 
+    /// Like [`Self::apply`], for a batch whose records are all tombstones. The batch may use part of the disk reserve,
+    /// because a full node needs deletes to recover.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.apply(batch, durability)
+    }
+
+    /// Reports that committed batches have deleted about `bytes` of records. An engine can't know the size of what a
+    /// delete hides, and needs it to decide when a compaction pays.
+    fn note_garbage(&self, _bytes: u64) {}
+
+    /// Starts a compaction of all tables in the background, and returns the value that [`ReclaimStats::compactions`]
+    /// will have when the space of all earlier deletes is free.
+    fn compact(&self) -> u64 {
+        0
+    }
+
     /// Takes a snapshot that contains only whole batches. The call waits for a batch that is being written.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 
@@ -153,6 +172,20 @@ pub struct StoreStats {
     pub stall_us: u64,
     /// The statistics of the shadow engine (a second engine on trial), if one is configured.
     pub shadow: Option<ShadowStats>,
+    pub reclaim: ReclaimStats,
+}
+
+/// The progress of a store in returning the space of deleted data to the file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReclaimStats {
+    /// The estimated bytes of deleted data that the engine's files still contain.
+    pub garbage_bytes: u64,
+    /// The number of compactions for deleted data that have ended since the store was opened.
+    pub compactions: u64,
+    /// The bytes that these compactions have returned to the file system.
+    pub reclaimed_bytes: u64,
+    /// The bytes that the running compaction has processed, and the bytes that it will process in total.
+    pub running: Option<(u64, u64)>,
 }
 
 /// The free space on the file system of a store.

@@ -66,6 +66,7 @@ impl Store for StubStore {
             fsyncs: 6,
             stall_us: 7,
             shadow,
+            ..StoreStats::default()
         }
     }
 }
