@@ -195,6 +195,19 @@ impl State {
         Ok(())
     }
 
+    pub(super) fn drain_at(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        report: Watermark,
+        wall_ms: u64,
+    ) -> Result<(), Refusal> {
+        self.check_purge_level()?;
+        self.drain(node, incarnation, report)?;
+        self.note_wall_clock(node, wall_ms);
+        Ok(())
+    }
+
     pub(super) fn confirm(
         &mut self,
         node: NodeId,
@@ -293,6 +306,7 @@ impl State {
         self.gc.closed = Watermark { epoch, clock: clock.max(self.gc.closed.clock) };
         self.gc.clocks.insert(epoch, self.gc.closed.clock);
         self.gc.forget_clocks();
+        self.add_horizon(epoch);
     }
 
     /// Deletes all that tombstone GC has recorded about nodes that are no longer members.

@@ -17,7 +17,12 @@ use alloc::format;
 ///   [`QUERIES_LEVEL`].
 /// - 2: [`ACCESS_LEVEL`].
 /// - 3: [`HELD_NAMES_LEVEL`].
-pub const LEVEL: u32 = 3;
+/// - 4: [`PURGE_LEVEL`].
+pub const LEVEL: u32 = 4;
+
+/// From this feature level on, owners purge expired values and the tombstones of more keyspaces. Values of data types
+/// can then be deleted, replaced and given a lifetime.
+pub const PURGE_LEVEL: u32 = 4;
 
 /// From this feature level on, the name of a dropped keyspace stays reserved until every member has applied the drop.
 pub const HELD_NAMES_LEVEL: u32 = 3;

@@ -30,6 +30,7 @@ mod plain;
 mod plan;
 mod plugins;
 mod gc;
+mod horizons;
 mod shadows;
 mod ring_digest;
 #[cfg(test)]
@@ -44,7 +45,8 @@ pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use held_names::HeldName;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
-pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, QUERIES_LEVEL};
+pub use horizons::{Horizon, Horizons};
+pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
 pub use parts::{Addresses, Copies, Keyspace, Member, MemberState};
@@ -127,6 +129,8 @@ pub struct State {
     pub access: Access,
     /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
+    /// The bounds for purging expired values and the records of causal keyspaces ([`PURGE_LEVEL`]).
+    pub horizons: Horizons,
 }
 
 /// One entry of the epoch log.
@@ -334,6 +338,14 @@ pub enum Entry {
         /// The epoch of the latest keyspace drop that the member has applied.
         epoch: Epoch,
     },
+    /// Like [`Entry::Drained`], with a reading of the member's wall clock. From [`PURGE_LEVEL`] on.
+    DrainedAt {
+        node: NodeId,
+        incarnation: Incarnation,
+        watermark: Watermark,
+        /// A Unix time in milliseconds that the member's wall clock has passed.
+        wall_ms: u64,
+    },
 }
 
 /// The result of an applied entry, for its proposer.
@@ -480,6 +492,9 @@ impl State {
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
+            Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
+                self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
+            }
             // `apply` has already removed one `Signed` wrapper, so this is a nested wrapper, which is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

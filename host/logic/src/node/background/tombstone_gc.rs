@@ -12,9 +12,9 @@ mod confirm;
 mod tests;
 
 use super::agenda::{self, Due};
-use crate::cluster::{Entry, Keyspace, Watermark};
+use crate::cluster::{Entry, Keyspace, PURGE_LEVEL, Watermark};
 use crate::model::id::{Epoch, NodeId, PartitionId};
-use crate::model::time::{Hlc, MonoUs};
+use crate::model::time::{Clocks, Hlc, MonoUs, Now};
 use crate::model::version::Version;
 use crate::node::{JobFor, Kind, Node, Op, SHORT_RETRY_DIVISOR, Step};
 use crate::protocol::event::Effect;
@@ -127,7 +127,7 @@ pub(crate) struct TombstoneGc {
     /// The epoch in which this process was granted its incarnation.
     granted: Option<Epoch>,
     /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
-    entered: VecDeque<(Epoch, Hlc)>,
+    entered: VecDeque<(Epoch, Clocks)>,
     /// This node's promise to tombstone GC: all new writes and all newly accepted hints will exceed this timestamp.
     promised_clock: Hlc,
     drain: Drain,
@@ -199,9 +199,9 @@ impl TombstoneGc {
         self.purging.remove(&partition);
     }
 
-    /// An upper bound of this node's timestamps in `epoch`: its hybrid logical clock at the start of a later epoch.
-    fn clock_after(&self, epoch: Epoch) -> Option<Hlc> {
-        self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clock)| *clock)
+    /// This node's clocks at the moment when it left `epoch`, or later readings if that moment is no longer remembered.
+    fn clocks_after(&self, epoch: Epoch) -> Option<Clocks> {
+        self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clocks)| *clocks)
     }
 }
 
@@ -267,7 +267,7 @@ impl Node {
         let (now, epoch, clock) = (step.now.mono_us, self.state.epoch, self.clock.latest());
         let gc = &mut self.gc;
         if gc.entered.back().is_none_or(|(entered, _)| *entered < epoch) {
-            gc.entered.push_back((epoch, clock));
+            gc.entered.push_back((epoch, Clocks { hybrid: clock, wall_ms: step.now.wall_ms }));
             if gc.entered.len() > ENTERED_KEPT {
                 gc.entered.pop_front();
             }
@@ -376,7 +376,7 @@ impl Node {
 
     fn gc_propose(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
-        let entries = self.gc_entries(now);
+        let entries = self.gc_entries(step.now);
         if !entries.is_empty() {
             self.gc.propose_at = now + self.limits.move_retry_ms * 1_000;
             step.out.extend(entries.into_iter().map(|entry| Effect::Propose { entry }));
@@ -384,17 +384,29 @@ impl Node {
     }
 
     /// The tombstone GC entries that this node has to propose to the epoch log.
-    fn gc_entries(&mut self, now: MonoUs) -> Vec<Entry> {
-        let (node, incarnation) = (self.me, self.incarnation);
+    fn gc_entries(&mut self, now: Now) -> Vec<Entry> {
+        let node = self.me;
         let mut entries = Vec::new();
         if let Drain::Done(watermark) = self.gc.drain {
-            entries.push(Entry::Drained { node, incarnation, watermark });
+            entries.push(self.drained_entry(watermark, now));
         }
         if self.gc_is_rid_due() {
             entries.push(Entry::Rid { node, changes: self.state.changes });
         }
-        entries.extend(self.confirm_entry(now));
+        entries.extend(self.confirm_entry(now.mono_us));
         entries
+    }
+
+    /// The log entry which reports that this node has no writes or hints left up to `watermark`.
+    fn drained_entry(&self, watermark: Watermark, now: Now) -> Entry {
+        let (node, incarnation) = (self.me, self.incarnation);
+        if self.state.level < PURGE_LEVEL {
+            return Entry::Drained { node, incarnation, watermark };
+        }
+        // Report the earlier of two wall clock readings that are an epoch apart. A clock that jumps ahead for a shorter
+        // time then expires nothing.
+        let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
+        Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
 
     /// Whether this node must now propose a `Rid` entry to the epoch log. The entry informs tombstone GC that the node
@@ -415,7 +427,7 @@ impl Node {
     fn next_drain(&self) -> Option<Due<Task>> {
         let Drain::Idle(at) = self.gc.drain else { return None };
         let epoch = self.drain_target().filter(|epoch| self.never_drained(*epoch).is_none())?;
-        let clock = self.gc.clock_after(epoch)?;
+        let clock = self.gc.clocks_after(epoch)?.hybrid;
         Some(Due { at, task: Task::Drain(Watermark { epoch, clock }) })
     }
 
