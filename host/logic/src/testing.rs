@@ -9,13 +9,14 @@ use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
-use crate::model::version::{Version, value_digest};
+use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{
     Batch, Change, Columns, DataTypes, Durability, FreeSpace, Merged, NewState, Policy, Read, Resolve, ResolveError,
     ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
 };
 use crate::protocol::event::Input;
 use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
+use crate::protocol::message::WriteOutcome;
 use crate::replica::{MetaCache, Ports};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -394,7 +395,15 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
         expires_ms: 0,
         digest: value_digest(value.map(str::as_bytes)),
         value: value.map(|v| Bytes::copy_from_slice(v.as_bytes())),
+        lineage: Lineage::NONE,
     }
+}
+
+/// The outcome of the local write `job` to a data type, in which the plugin returned `state`.
+pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
+    let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
+    let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version });
+    WriteOutcome::Applied { version, superseded, reply: None }
 }
 
 /// A job for a client's write to the last-write-wins keyspace, with `Sync` durability.

@@ -12,7 +12,7 @@ use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::{Version, value_digest};
+use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
     Batch, Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role,
     Siblings, Store, TypeError, Verdict,
@@ -164,6 +164,7 @@ fn write(n: u64) -> WriteJob {
         expires_ms: 0,
         digest: value_digest(Some(&value)),
         value: Some(value),
+        lineage: Lineage::NONE,
     };
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
     let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::{Version, value_digest};
+use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{Batch, Change, Durability, Store, Table};
 use mks_store::Options;
 use mks_tests_cluster::Cluster;
@@ -91,7 +91,15 @@ fn record(number: u64) -> Change {
     let value: Bytes = (0..VALUE_BYTES).map(byte).collect();
     let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: number };
     let digest = value_digest(Some(&value));
-    let version = Version { dot, written: Hlc(number), epoch: Epoch(1), expires_ms: 0, digest, value: Some(value) };
+    let version = Version {
+        dot,
+        written: Hlc(number),
+        epoch: Epoch(1),
+        expires_ms: 0,
+        digest,
+        value: Some(value),
+        lineage: Lineage::NONE,
+    };
     let partition_key = Bytes::copy_from_slice(&number.to_be_bytes());
     let key = Key { keyspace: KeyspaceId(1), partition_key, sort_key: Bytes::new() };
     Change::Put { table: Table::Records, key: key.engine_key(8).into(), value: Record::of(version).encode() }

@@ -412,6 +412,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         // Range reads, scans and watches name no individual keys, so the result is empty. `lists::parts` computes the
         // keys that a range read or scan covers.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
+        Operation::PutState { .. } => unreachable!("no workload imports states"),
     }
 }
 

@@ -4,7 +4,7 @@
 //! whether an unknown id was dropped, or is too new for this node ([`State::is_dropped`]). The keyspace's name can be
 //! reused once every member has applied the drop.
 
-use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, Refusal, State};
+use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, PURGE_LEVEL, Refusal, State};
 use crate::cluster::ring::RING_WIDTH_MAX;
 use crate::model::id::KeyspaceId;
 use alloc::format;
@@ -24,8 +24,20 @@ impl State {
         self.keyspace_next.saturating_sub(1 + self.keyspaces.len() as u32)
     }
 
+    fn check_typed_lifetime(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
+        if keyspace.typed() && keyspace.ttl_ms != 0 && self.level < PURGE_LEVEL {
+            return Err(Refusal::Invalid(format!(
+                "keyspace {:?} can't have a lifetime yet: some members run an earlier release, in which values of data \
+                 types can't expire. Upgrade all members first",
+                keyspace.name
+            )));
+        }
+        Ok(())
+    }
+
     pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
         keyspace.check(self.owners_max(self.formed()?))?;
+        self.check_typed_lifetime(keyspace)?;
         if self.keyspace(&keyspace.name).is_some() {
             return Err(Refusal::KeyspaceExists(keyspace.name.clone()));
         }
@@ -49,6 +61,7 @@ impl State {
     pub(super) fn alter_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
         self.formed()?;
         keyspace.check(RING_WIDTH_MAX)?;
+        self.check_typed_lifetime(keyspace)?;
         let Some((id, known)) = self.keyspace(&keyspace.name) else {
             return Err(Refusal::KeyspaceUnknown(keyspace.name.clone()));
         };

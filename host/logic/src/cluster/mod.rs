@@ -46,7 +46,9 @@ pub use held_names::HeldName;
 use history::Signed;
 pub use history::{Event, HISTORY_MAX};
 pub use horizons::{Horizon, Horizons};
-pub use level::{ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL};
+pub use level::{
+    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
+};
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
 pub use parts::{Addresses, Copies, Keyspace, Member, MemberState};

@@ -153,14 +153,13 @@ impl Keyspace {
     /// win a conflict against a later write. That write would then disappear too.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
-        self.purges() || self.causal && !self.typed()
+        self.is_last_write_wins() || self.causal
     }
 
-    /// Whether tombstone GC applies to the keyspace. GC requires the resolver `lww` (last write wins), under which a
-    /// tombstone hides only versions with earlier timestamps. Comparing the name is safe, because a plugin's name
-    /// includes a version and so is never `lww`.
+    /// Whether the latest timestamp wins every conflict. A plugin can't pass for the built-in resolver `lww`, because a
+    /// plugin's name includes a version.
     #[must_use]
-    pub fn purges(&self) -> bool {
+    pub fn is_last_write_wins(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
     }
 
@@ -188,10 +187,8 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        // A keyspace with a data type (CRDT) can't have a TTL. After a value has expired on one owner, merging a state
-        // derived from that value would bring it back.
-        if self.typed() && (!self.causal || ttl_ms != 0) {
-            return invalid("a keyspace with a data type must be causal, and its values can't expire".into());
+        if self.typed() && !self.causal {
+            return invalid("a keyspace with a data type must be causal".into());
         }
         // A resolver that merges on read needs a causal keyspace. The client replaces the siblings by writing the
         // merged value back with a causal context, and other keyspaces have no such context.

@@ -384,7 +384,8 @@ impl ReadOp {
         let merged = replica::merge(resolve, self.policy, self.records().cloned());
         let context = self.policy.causal.then(|| merged.context());
         let visible = |v: &Version| if self.includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let versions = merged.into_versions().into_iter().filter(visible).collect();
+        // A data type gets all versions, because tombstones and expired states decide which of the others are alive.
+        let versions = merged.into_versions().into_iter().filter(|v| self.policy.typed() || visible(v)).collect();
         Answer::Found { versions, context, latest: self.latest() }
     }
 

@@ -9,6 +9,7 @@
 use crate::coordinator::get::quorum_lost;
 use crate::coordinator::quorum::{Spread, Tally, Verdict};
 use crate::model::id::{Epoch, Key, NodeId};
+use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::model::version::Version;
@@ -408,7 +409,11 @@ impl ListOp {
         // decides whether a delete wins.
         let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let mut versions: Vec<Version> = record.versions().iter().filter(visible).cloned().collect();
+        let mut versions: Vec<Version> = if self.policy.typed() {
+            lineage::alive(record.versions(), wall_ms).cloned().collect()
+        } else {
+            record.versions().iter().filter(visible).cloned().collect()
+        };
         if versions.iter().all(Version::is_tombstone) {
             if !self.shows_deletes() {
                 return None;
@@ -452,7 +457,7 @@ impl ListOp {
                 last = after_partition_key(&engine_key);
             }
             listed.value_bytes = listed.versions.iter().map(|version| version.value_bytes() as u64).sum();
-            if self.listing.show != Show::Values {
+            if !self.listing.show.has_values() {
                 let bare = |version: &mut Version| version.value = version.value.take().map(|_| Bytes::new());
                 listed.versions.iter_mut().for_each(bare);
             }

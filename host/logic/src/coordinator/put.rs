@@ -19,7 +19,7 @@ use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::time::Hlc;
-use crate::model::version::{Version, value_digest};
+use crate::model::version::Version;
 use crate::port::{Durability, Policy, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
@@ -121,6 +121,10 @@ pub struct WriteOp {
     /// Identifies a data type operation and its attempt, so that a retry is not applied twice. Holds the operation's id
     /// and the attempt's timestamp, which is zero for the first attempt. See `node::requests::dedup`.
     pub receipt: Option<(ReceiptId, Hlc)>,
+    /// Whether the client sent an operation of a data type, and so expects the data type's reply.
+    pub is_operation: bool,
+    /// The coordinator's epoch when the request began. For a data type, that was before its quorum read.
+    pub began: Epoch,
     /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
     pub owners: Vec<NodeId>,
     /// The durability that an owner must reach before it acknowledges the write.
@@ -189,6 +193,8 @@ impl WriteOp {
         let mut op = Self {
             key,
             stage: Stage::first(&version),
+            began: version.epoch,
+            is_operation: false,
             version,
             superseded,
             apply: None,
@@ -401,10 +407,8 @@ impl WriteOp {
                 (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
                 self.tally.ack(i);
             }
-            WriteOutcome::Applied { counter, state, superseded, reply } => {
-                (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
-                self.version.digest = value_digest(Some(state));
-                self.version.value = Some(state.clone());
+            WriteOutcome::Applied { version, superseded, reply } => {
+                (self.version, self.stage) = (Version::clone(version), Stage::Replicating);
                 self.superseded = superseded.clone();
                 self.plugin_reply = reply.clone();
                 self.apply = None;
@@ -486,13 +490,13 @@ impl WriteOp {
     }
 
     fn answer(&self) -> Answer {
-        let context = self.policy.causal.then(|| {
+        let context = (self.policy.causal && !self.policy.typed()).then(|| {
             let mut context = self.superseded.clone();
             context.add(self.version.dot);
             context
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
-        if self.policy.typed() {
+        if self.is_operation {
             return Answer::Applied { written: self.version.written, acks, hints, reply: self.plugin_reply.clone() };
         }
         Answer::Written { written: self.version.written, acks, hints, context }

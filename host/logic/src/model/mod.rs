@@ -4,5 +4,6 @@ pub mod id;
 pub mod limits;
 pub mod time;
 pub mod version;
+pub mod lineage;
 pub mod context;
 pub mod record;

@@ -4,8 +4,8 @@
 //! format | varint meta length | meta | xxh3-32 of meta | value of version 0 | value of version 1 | ...
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
-//!        varint size
-//!        and in format 2, the superseded dots as an encoded `Context`
+//!        varint size | with the flag for a lineage: u64 born | varint cutoff
+//!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
 //! The checksum covers the meta part, and the digests in the meta part cover the values. A typical record (one version,
@@ -23,8 +23,9 @@
 
 use crate::model::context::{Context, MalformedContext, get_varint, put_varint};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
+use crate::model::lineage;
 use crate::model::time::Hlc;
-use crate::model::version::Version;
+use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
@@ -33,8 +34,13 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const FORMAT: u8 = 1;
 /// The format byte of a record with superseded dots.
 pub const FORMAT_CAUSAL: u8 = 2;
+/// The format byte of a record in which a version has a [`Lineage`].
+pub const FORMAT_LINEAGE: u8 = 3;
+
+const FORMATS: [u8; 3] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE];
 
 const FLAG_TOMBSTONE: u8 = 1;
+const FLAG_LINEAGE: u8 = 2;
 
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -126,6 +132,23 @@ impl Record {
         self.versions.is_empty() && self.superseded.is_empty()
     }
 
+    /// Whether every version is a tombstone, was deleted by a cutoff, or has expired at `wall_ms`.
+    #[must_use]
+    pub fn is_absent(&self, wall_ms: u64) -> bool {
+        lineage::alive(&self.versions, wall_ms).next().is_none()
+    }
+
+    /// The earliest storage format that can hold the record.
+    fn format(&self) -> u8 {
+        if self.versions.iter().any(|version| version.lineage != Lineage::NONE) {
+            FORMAT_LINEAGE
+        } else if self.superseded.is_empty() {
+            FORMAT
+        } else {
+            FORMAT_CAUSAL
+        }
+    }
+
     /// Whether the record has a version with the dot and the timestamp of `version`.
     #[must_use]
     pub fn holds(&self, version: &Version) -> bool {
@@ -173,9 +196,14 @@ impl Record {
             out.put_u64_le(v.written.0);
             put_varint(&mut out, v.epoch.0);
             put_varint(&mut out, v.expires_ms);
-            out.put_u8(if v.is_tombstone() { FLAG_TOMBSTONE } else { 0 });
+            let has_lineage = v.lineage != Lineage::NONE;
+            out.put_u8(if v.is_tombstone() { FLAG_TOMBSTONE } else { 0 } | if has_lineage { FLAG_LINEAGE } else { 0 });
             out.put_u64_le(v.digest);
             put_varint(&mut out, v.value_bytes() as u64);
+            if has_lineage {
+                out.put_u64_le(v.lineage.born.0);
+                put_varint(&mut out, v.lineage.cutoff.0);
+            }
         }
         if !self.superseded.is_empty() {
             self.superseded.encode(&mut out);
@@ -189,7 +217,7 @@ impl Record {
         let meta = self.encode_meta();
         let values: usize = self.versions.iter().map(Version::value_bytes).sum();
         let mut out = Vec::with_capacity(16 + meta.len() + values);
-        out.put_u8(if self.superseded.is_empty() { FORMAT } else { FORMAT_CAUSAL });
+        out.put_u8(self.format());
         put_varint(&mut out, meta.len() as u64);
         out.put_slice(&meta);
         out.put_u32_le(checksum(&meta));
@@ -212,10 +240,10 @@ impl Record {
         let format = at.get_u8();
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
-            FORMAT | FORMAT_CAUSAL => body(format),
+            FORMAT | FORMAT_CAUSAL | FORMAT_LINEAGE => body(format),
             // The format byte is unknown. If the remaining bytes decode in a known format, report corruption instead of
             // a newer format.
-            _ if body(FORMAT).or_else(|_| body(FORMAT_CAUSAL)).is_ok() => Err(DecodeError::Damaged),
+            _ if FORMATS.into_iter().any(|known| body(known).is_ok()) => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),
         }
@@ -239,13 +267,14 @@ impl Record {
             }
             versions.push(version);
         }
-        let superseded = if format == FORMAT_CAUSAL { Context::decode(&mut meta)? } else { Context::default() };
-        let contradicts =
-            superseded.is_empty() == (format == FORMAT_CAUSAL) || versions.iter().any(|v| superseded.covers(v.dot));
-        if contradicts || meta.has_remaining() || at.has_remaining() {
+        let has_superseded = meta.has_remaining();
+        let superseded = if has_superseded { Context::decode(&mut meta)? } else { Context::default() };
+        let contradicts = superseded.is_empty() == has_superseded || versions.iter().any(|v| superseded.covers(v.dot));
+        let record = Self { versions, superseded };
+        if contradicts || record.format() != format || meta.has_remaining() || at.has_remaining() {
             return Err(DecodeError::Malformed);
         }
-        Ok(Self { versions, superseded })
+        Ok(record)
     }
 }
 
@@ -261,13 +290,19 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     let flags = meta.try_get_u8().map_err(|_| DecodeError::Malformed)?;
     let digest = get_u64(meta)?;
     let size = usize::try_from(get_varint(meta)?).map_err(|_| DecodeError::Malformed)?;
-    let value = match flags {
+    let lineage = if flags & FLAG_LINEAGE == 0 { Lineage::NONE } else { decode_lineage(meta)? };
+    let value = match flags & !FLAG_LINEAGE {
         0 if size <= values.remaining() => Some(values.split_to(size)),
         FLAG_TOMBSTONE if size == 0 => None,
         _ => return Err(DecodeError::Malformed),
     };
-    let version = Version { dot, written, epoch, expires_ms, digest, value };
+    let version = Version { dot, written, epoch, expires_ms, digest, value, lineage };
     if version.is_intact() { Ok(version) } else { Err(DecodeError::Damaged) }
+}
+
+fn decode_lineage(meta: &mut Bytes) -> Result<Lineage, DecodeError> {
+    let lineage = Lineage { born: Hlc(get_u64(meta)?), cutoff: Hlc(get_varint(meta)?) };
+    if lineage == Lineage::NONE { Err(DecodeError::Malformed) } else { Ok(lineage) }
 }
 
 /// The low 32 bits of XXH3, which suffice to detect corruption.
@@ -288,15 +323,17 @@ mod tests {
     pub(crate) fn version() -> impl Strategy<Value = Version> {
         let dot = (any::<u64>(), any::<u64>(), any::<u64>());
         let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
-        (dot, any::<u64>(), any::<u64>(), any::<u64>(), value).prop_map(|(d, written, epoch, expires_ms, value)| {
-            Version {
-                dot: Dot { node: NodeId(d.0), incarnation: Incarnation(d.1), counter: d.2 },
-                written: Hlc(written),
-                epoch: Epoch(epoch),
-                expires_ms,
-                digest: value_digest(value.as_deref()),
-                value: value.map(Bytes::from),
-            }
+        let lineage = prop::option::weighted(0.2, (any::<u64>(), any::<u64>()));
+        let lineage = lineage.prop_map(|of| of.map(|(born, cutoff)| Lineage { born: Hlc(born), cutoff: Hlc(cutoff) }));
+        let fields = (dot, any::<u64>(), any::<u64>(), any::<u64>(), value, lineage);
+        fields.prop_map(|(d, written, epoch, expires_ms, value, lineage)| Version {
+            dot: Dot { node: NodeId(d.0), incarnation: Incarnation(d.1), counter: d.2 },
+            written: Hlc(written),
+            epoch: Epoch(epoch),
+            expires_ms,
+            digest: value_digest(value.as_deref()),
+            value: value.map(Bytes::from),
+            lineage: lineage.unwrap_or_default(),
         })
     }
 
@@ -321,6 +358,7 @@ mod tests {
             expires_ms: 0,
             digest: value_digest(None),
             value: None,
+            lineage: Lineage::NONE,
         };
         let mut contexts: Vec<Context> = Vec::new();
         let mut records = Vec::new();
@@ -350,7 +388,7 @@ mod tests {
 
         #[test]
         fn a_corrupt_format_byte_is_not_mistaken_for_a_future_format(record in record(), format: u8) {
-            prop_assume!(format != FORMAT && format != FORMAT_CAUSAL);
+            prop_assume!(!FORMATS.contains(&format));
             let mut bytes = record.encode().to_vec();
             bytes[0] = format;
             prop_assert_eq!(Record::decode(&bytes.into()), Err(DecodeError::Damaged));
@@ -420,6 +458,7 @@ mod tests {
             expires_ms: 1_800_000_000_000,
             digest: value_digest(value),
             value: value.map(Bytes::from_static),
+            lineage: Lineage::NONE,
         };
         let mut record = Record::of(version(300, Some(b"a value")));
         record.insert(version(301, None));
@@ -444,6 +483,18 @@ mod tests {
         assert_eq!(Record::decode(&Bytes::from_static(V2)), Ok(record));
     }
 
+    /// A record written by the first release that deleted values of data types.
+    const V3: &[u8] = include_bytes!("../../fixtures/record_v3.bin");
+
+    #[test]
+    fn format_3_stays_compatible() {
+        let mut record = Record::decode(&Bytes::from_static(V2)).unwrap();
+        record.versions[0].lineage = Lineage { born: Hlc(0x0192_5D3A_7E00_0002), cutoff: Hlc::ZERO };
+        record.versions[1].lineage = Lineage { born: Hlc::ZERO, cutoff: Hlc(0x0192_5D3A_7F00_0001) };
+        assert_eq!(record.encode(), V3);
+        assert_eq!(Record::decode(&Bytes::from_static(V3)), Ok(record));
+    }
+
     #[test]
     fn a_record_that_supersedes_its_own_version_is_malformed() {
         let mut record = v1();
@@ -462,6 +513,6 @@ mod tests {
 
     #[test]
     fn an_unknown_format_is_reported_as_a_future_format() {
-        assert_eq!(Record::decode(&Bytes::from_static(&[3, 0])), Err(DecodeError::FutureFormat(3)));
+        assert_eq!(Record::decode(&Bytes::from_static(&[4, 0])), Err(DecodeError::FutureFormat(4)));
     }
 }

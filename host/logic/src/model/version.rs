@@ -21,6 +21,21 @@ pub struct Version {
     pub digest: u64,
     /// The stored value, or `None` for a tombstone.
     pub value: Option<Bytes>,
+    /// Zero except in keyspaces with a data type.
+    pub lineage: Lineage,
+}
+
+/// Relates a state of a data type to the deletes of its key. [`crate::model::lineage`] has the rules.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Lineage {
+    /// When the oldest part of this state was created from an empty value. Zero if a release without deletes created it.
+    pub born: Hlc,
+    /// All states of the key that were born before this timestamp are deleted.
+    pub cutoff: Hlc,
+}
+
+impl Lineage {
+    pub const NONE: Self = Self { born: Hlc::ZERO, cutoff: Hlc::ZERO };
 }
 
 /// A version's position in the last-write-wins order. The fields are compared in this order: `written`, `tombstone`,
@@ -77,7 +92,7 @@ impl Version {
         let (expires_ms, digest) = (ends.unwrap_or(0), value_digest(Some(&value)));
         let about = [written.0, epoch.0, expires_ms, digest].map(u64::to_le_bytes).concat();
         let dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: xxh3_64(&about).max(1) };
-        let merged = Self { dot, written, epoch, expires_ms, digest, value: Some(value) };
+        let merged = Self { dot, written, epoch, expires_ms, digest, value: Some(value), lineage: Lineage::NONE };
         let equals_merged = |version: &&Self| Self { dot, ..(*version).clone() } == merged;
         all.iter().filter(equals_merged).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
     }

@@ -12,6 +12,7 @@ use crate::protocol::answer::Reply;
 use crate::protocol::exchange::{SyncAnswer, SyncAsk};
 use crate::protocol::page::{Page, PageAsk};
 use crate::protocol::request::Request;
+use alloc::boxed::Box;
 use bytes::Bytes;
 
 /// Correlates an answer with its request. The node that sends the request chooses the tag.
@@ -166,10 +167,8 @@ pub enum WriteOutcome {
     },
     /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
-        /// The counter in the dot that the new version received.
-        counter: u64,
-        /// The state of the data type after the operation.
-        state: Bytes,
+        /// The new version, with its allocated dot. Its value is the data type's state, unless the write was a delete.
+        version: Box<Version>,
         /// The dots that the new version supersedes: those of all versions in the local record and in the coordinator's
         /// quorum read.
         superseded: Context,

@@ -3,11 +3,11 @@
 //! Rate limits, the audit log, metrics, rights and forwarding all use these properties, and do not match on
 //! [`Operation`]. No match here has a wildcard arm, so the compiler reports every property that a new operation lacks.
 
-use crate::cluster::QUERIES_LEVEL;
 use crate::cluster::access::Right;
+use crate::cluster::{PURGE_LEVEL, QUERIES_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
-use crate::protocol::page::{Listing, Span};
+use crate::protocol::page::{Listing, Show, Span};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -32,6 +32,8 @@ pub enum Operation {
     List(Listing),
     /// Waits for changes of a partition, or reads them.
     Watch(Box<Poll>),
+    /// Replaces a value of a data type by a state that a read with [`Show::States`] returned.
+    PutState { key: Key, state: Bytes },
 }
 
 /// One put or delete of a batch.
@@ -89,6 +91,7 @@ kinds! {
     Range: "range", Read, QUERIES_LEVEL;
     Scan: "scan", Read, QUERIES_LEVEL;
     Watch: "watch", Read, QUERIES_LEVEL;
+    PutState: "put_state", Write, PURGE_LEVEL;
 }
 
 /// The keys that an operation reads or writes.
@@ -134,7 +137,14 @@ impl Operation {
             Self::List(Listing { scans: false, .. }) => OperationKind::Range,
             Self::List(Listing { scans: true, .. }) => OperationKind::Scan,
             Self::Watch(_) => OperationKind::Watch,
+            Self::PutState { .. } => OperationKind::PutState,
         }
+    }
+
+    /// The lowest feature level at which a node can coordinate the operation.
+    #[must_use]
+    pub const fn level(&self) -> u32 {
+        if matches!(self, Self::List(Listing { show: Show::States, .. })) { PURGE_LEVEL } else { self.kind().level() }
     }
 
     #[must_use]
@@ -144,6 +154,7 @@ impl Operation {
             Self::Put { key, value } => Target::Key(key, Some(value)),
             Self::Apply { key, operation } => Target::Key(key, Some(operation)),
             Self::View { key, query } => Target::Key(key, Some(query)),
+            Self::PutState { key, state } => Target::Key(key, Some(state)),
             Self::Batch { items } => Target::Items(items),
             Self::List(listing) => Target::Span(&listing.span),
             Self::Watch(poll) => Target::Span(&poll.span),

@@ -126,6 +126,17 @@ pub enum Show {
     PartitionKeys,
     /// Only the number of keys.
     Count,
+    /// Like `Values`, but a value of a data type is its stored state. [`Operation::PutState`] takes that state.
+    ///
+    /// [`Operation::PutState`]: crate::protocol::operation::Operation::PutState
+    States,
+}
+
+impl Show {
+    #[must_use]
+    pub const fn has_values(self) -> bool {
+        matches!(self, Self::Values | Self::States)
+    }
 }
 
 /// A client's request for one page of a range or a scan.

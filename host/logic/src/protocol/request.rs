@@ -96,6 +96,6 @@ impl Request {
             // failure, and never changes the result.
             connection: _,
         } = self;
-        operation.kind().level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })
+        operation.level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })
     }
 }

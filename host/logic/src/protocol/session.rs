@@ -136,7 +136,7 @@ impl Session {
 }
 
 fn last_write_wins(state: &State, keyspace: KeyspaceId) -> bool {
-    state.keyspaces.get(&keyspace).is_some_and(|keyspace| keyspace.purges())
+    state.keyspaces.get(&keyspace).is_some_and(|keyspace| keyspace.is_last_write_wins())
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::Version;
+use mks_logic::model::version::{Lineage, Version};
 use mks_logic::node::{DiskFault, FaultKind, ScrubStats, SyncStats};
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -337,7 +337,7 @@ fn first_key(request: &Request) -> Option<&Key> {
 impl FakeEventLoop {
     fn reply(&mut self, request: &Request) -> Reply {
         match &request.operation {
-            Operation::Put { key, value } => self.write(key, Some(value)),
+            Operation::Put { key, value } | Operation::PutState { key, state: value } => self.write(key, Some(value)),
             Operation::Delete { key } => self.write(key, None),
             Operation::Get { key } => Ok(Answer::Found {
                 versions: self.versions(key)?,
@@ -394,6 +394,7 @@ impl FakeEventLoop {
             dot: Dot { node: NodeId(1), incarnation: Incarnation(1), counter },
             written: Hlc(counter),
             epoch: Epoch(1),
+            lineage: Lineage::NONE,
             expires_ms: 0,
             digest: 0,
             value: Some(value.clone()),

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::{Version, value_digest};
+use mks_logic::model::version::{Lineage, Version, value_digest};
 #[cfg(feature = "node")]
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
@@ -69,6 +69,7 @@ fn version(node: u64, counter: u64, value: Option<&'static [u8]>) -> Version {
         written: Hlc(1_800_000_000_000 << 16 | (counter & 0xFFFF)),
         epoch: Epoch(7),
         expires_ms: 0,
+        lineage: Lineage::NONE,
         digest: value_digest(value),
         value: value.map(Bytes::from_static),
     }

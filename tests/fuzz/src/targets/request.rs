@@ -80,6 +80,7 @@ fn assert_within_limits(request: &Request) {
             items.iter().for_each(|item| fits(&item.key, item.value.as_ref()));
         }
         Operation::Get { key } | Operation::Delete { key } => fits(key, None),
+        Operation::PutState { key, state } => fits(key, Some(state)),
         Operation::Apply { key, operation: text } | Operation::View { key, query: text } => fits(key, Some(text)),
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::model::id::{Dot, KeyspaceId};
+use crate::model::version::Lineage;
 use crate::port::{ResolverHash, Role};
 
 fn op(needed: u8) -> WriteOp {
@@ -21,6 +22,7 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
         expires_ms: 0,
         digest: 0,
         value: None,
+        lineage: Lineage::NONE,
     };
     let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver };
     WriteOp::new(key, (version, Context::default()), replicas, Durability::Sync, policy)

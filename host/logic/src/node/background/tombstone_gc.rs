@@ -205,6 +205,20 @@ impl TombstoneGc {
     }
 }
 
+/// The oldest epoch that tombstone GC must keep open for an operation, or `None` if the operation writes nothing.
+///
+/// A write in a causal keyspace keeps its dot, and the states that it has read, when it gets a new timestamp. So such a
+/// write belongs to the epoch in which it began.
+fn oldest_epoch(op: &Op) -> Option<Epoch> {
+    match &op.kind {
+        Kind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
+        Kind::Write { op, .. } => Some(op.version.epoch),
+        Kind::Plugin(op) => op.write_began(),
+        Kind::Dedup(op) => Some(op.began()),
+        Kind::Read(_) | Kind::List(_) | Kind::Watch(_) | Kind::Batch(_) | Kind::Forward { .. } => None,
+    }
+}
+
 impl Node {
     /// This node's progress in tombstone GC.
     #[must_use]
@@ -434,8 +448,7 @@ impl Node {
     /// Checks for writes and hints that still hold back tombstone GC. These are from the epoch of `watermark` or
     /// earlier.
     fn drain(&mut self, step: &mut Step<'_>, watermark: Watermark) {
-        let is_old = |op: &Op| matches!(&op.kind, Kind::Write { op, .. } if op.version.epoch <= watermark.epoch);
-        if self.ops.values().any(is_old) {
+        if self.ops.values().filter_map(oldest_epoch).any(|epoch| epoch <= watermark.epoch) {
             self.gc.undrained_reason = Undrained::Writes;
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
@@ -475,7 +488,7 @@ impl Node {
     }
 
     fn purge_whole(&mut self, step: &mut Step<'_>, partition: PartitionId) {
-        let keyspaces = self.state.keyspaces.iter().filter(|(_, keyspace)| Keyspace::purges(keyspace));
+        let keyspaces = self.state.keyspaces.iter().filter(|(_, keyspace)| Keyspace::is_last_write_wins(keyspace));
         let (watermark, whole) = (self.state.watermark(partition), !self.gc.purged.contains_key(&partition));
         let keyspaces = keyspaces.map(|(id, _)| *id).collect();
         self.purge(step, Purge { partition, watermark, keyspaces, whole, after: Bytes::new() });

@@ -1,8 +1,9 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
+use crate::cluster::PURGE_LEVEL;
 use crate::model::context::Context;
-use crate::model::id::{Key, KeyspaceId};
+use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::time::Now;
 use crate::node::Node;
 use crate::protocol::error::OpError;
@@ -10,6 +11,7 @@ use crate::protocol::operation::{Item, Operation};
 use crate::protocol::page::{Show, Span};
 use crate::protocol::request::Request;
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Node {
@@ -37,6 +39,9 @@ impl Node {
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, ("the operation", operation)),
             Operation::View { key, query } => self.check_typed(request, key, ("the question", query)),
+            Operation::PutState { key, state } => {
+                self.check_typed(request, key, ("the value", state)).and_then(|()| self.check_level(PURGE_LEVEL))
+            }
             Operation::List(listing) if listing.limit == 0 => {
                 Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
             }
@@ -65,12 +70,22 @@ impl Node {
                 keyspace.name
             )));
         }
-        if request.context.is_some() || request.ttl_ms.is_some() {
-            return Err(OpError::Invalid(
-                "an operation on a data type can't have a context or a lifetime; nothing was done".into(),
-            ));
+        if request.context.is_some() {
+            return Err(no_context());
         }
-        Ok(())
+        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))
+    }
+
+    /// Checks that the cluster has reached a feature level, because the request stores data in a newer format.
+    fn check_level(&self, level: u32) -> Result<(), OpError> {
+        if self.state.level >= level {
+            return Ok(());
+        }
+        let living = self.state.members.keys().copied().filter(|node| self.state.has_living(*node));
+        let nodes: Vec<NodeId> = living.filter(|node| !self.supports(*node, level)).collect();
+        // If all members support the level, the leader is about to raise it.
+        let soon = OpError::Busy { operations: self.operations() as u64 };
+        Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
     }
 
     fn check_batch(&self, request: &Request, items: &[Item], bytes: usize) -> Result<(), OpError> {
@@ -94,8 +109,11 @@ impl Node {
         context: Option<&Context>,
     ) -> Result<(), OpError> {
         too_large("the value", value.map_or(0, Bytes::len), self.limits.value_bytes_max)?;
-        self.check_plain(key)?;
         self.check_key(request, key)?;
+        if value.is_none() && self.keyspace(key.keyspace)?.typed() {
+            return if context.is_some() { Err(no_context()) } else { self.check_level(PURGE_LEVEL) };
+        }
+        self.check_plain(key)?;
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))?;
         match (self.keyspace(key.keyspace)?.causal, context) {
             (false, Some(_)) => Err(OpError::Invalid(
@@ -111,24 +129,27 @@ impl Node {
     /// Rejects a TTL or an expiry time if the keyspace does not support them.
     fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
         let keyspace = self.keyspace(key.keyspace)?;
-        if !keyspace.takes_lifetimes() && ms.is_some_and(|ms| ms > 0) {
+        if ms.is_none_or(|ms| ms == 0) {
+            return Ok(());
+        }
+        if !keyspace.takes_lifetimes() {
             return Err(OpError::Invalid(format!(
                 "keyspace {:?} has the resolver {}, with which an expired value could win over a later one. Nothing \
                  was written; send the write without a lifetime",
                 keyspace.name, keyspace.resolver
             )));
         }
-        Ok(())
+        if keyspace.typed() { self.check_level(PURGE_LEVEL) } else { Ok(()) }
     }
 
-    /// Rejects a put, a get or a delete in a keyspace with a data type.
+    /// Rejects a put or a get in a keyspace with a data type.
     fn check_plain(&self, key: &Key) -> Result<(), OpError> {
         let keyspace = self.keyspace(key.keyspace)?;
         if !keyspace.typed() {
             return Ok(());
         }
         Err(OpError::Invalid(format!(
-            "keyspace {:?} has the data type {}, so it takes no put, get or delete. Change its values with Apply (`mks \
+            "keyspace {:?} has the data type {}, so it takes no put or get. Change its values with Apply (`mks \
              apply`), and read them with View (`mks view`)",
             keyspace.name, keyspace.resolver
         )))
@@ -151,7 +172,7 @@ impl Node {
             )));
         }
         self.check_quorum(request, span.keyspace)?;
-        if show == Show::Values { check_quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
+        if show.has_values() { check_quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
     }
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
@@ -170,6 +191,10 @@ impl Node {
             _ => Ok(()),
         }
     }
+}
+
+fn no_context() -> OpError {
+    OpError::Invalid("a write to a data type takes no context; nothing was done. Send the write without one".into())
 }
 
 fn too_large(what: &'static str, bytes: usize, max: usize) -> Result<(), OpError> {

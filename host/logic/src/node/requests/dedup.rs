@@ -23,10 +23,10 @@ use crate::cluster::{Keyspace, RingDigest, State};
 use crate::coordinator::retry::RequestId;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::context::Context;
-use crate::model::id::{Dot, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
-use crate::model::version::Version;
+use crate::model::version::{Lineage, Version};
 use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step};
 use crate::port::Durability;
@@ -37,7 +37,6 @@ use crate::protocol::request::Request;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
-use bytes::Bytes;
 
 /// A longer gap between two timer ticks means that the process was paused. This is shorter than the time that gossip
 /// takes to declare a node dead.
@@ -57,7 +56,9 @@ const CLAIMS_MAX: u8 = 3;
 pub(crate) struct DedupOp {
     request: Request,
     key: Key,
-    operation: Bytes,
+    action: ApplyAction,
+    /// The epoch in which the retry began.
+    began: Epoch,
     id: ReceiptId,
     claim: Hlc,
     /// How many times this retry has sent a fencing timestamp to the replicas, to block other attempts of the same
@@ -75,6 +76,8 @@ pub(crate) struct DedupResult {
     /// Set if a replica has already applied the operation. Holds the dot of the version that the operation produced,
     /// and the replica's current record.
     pub(crate) known: Option<(Dot, Record)>,
+    /// The epoch in which the retry began.
+    pub(crate) began: Epoch,
 }
 
 /// This replica's state for deduplicating CRDT operations.
@@ -140,6 +143,10 @@ const fn made_ms(id: RequestId) -> Option<u64> {
 }
 
 impl DedupOp {
+    pub(crate) const fn began(&self) -> Epoch {
+        self.began
+    }
+
     /// The error for a retry that timed out because some replicas did not report on its earlier attempts.
     pub(crate) fn timed_out(&self) -> OpError {
         OpError::EarlierAttempt { silent: self.unanswered.iter().copied().collect() }
@@ -218,10 +225,10 @@ impl Node {
         &self,
         step: &Step<'_>,
         request: &Request,
-        (key, operation): (&Key, &Bytes),
+        (key, action): (&Key, &ApplyAction),
         begun: MonoUs,
     ) -> Option<ReceiptId> {
-        let id = ReceiptId::of(request.request_id?, key, operation);
+        let id = ReceiptId::of(request.request_id?, key, &action.input());
         let again = request.retried || self.may_have_seemed_dead(step, begun) || !self.claims.allows(id, Hlc::ZERO);
         (again && !self.request_ids.can_answer(request.request_id?)).then_some(id)
     }
@@ -232,7 +239,7 @@ impl Node {
         step: &mut Step<'_>,
         (waiter, deadline): Client,
         request: Request,
-        (key, operation): (Key, Bytes),
+        (key, action): (Key, ApplyAction),
         id: ReceiptId,
     ) -> Result<(), OpError> {
         self.check_coordinates(step.now)?;
@@ -246,7 +253,8 @@ impl Node {
                 KEPT_MS / 60_000
             )));
         }
-        let op = DedupOp { request, key, operation, id, claim: Hlc::ZERO, claims: 0, unanswered: BTreeSet::new() };
+        let (began, unanswered) = (self.state.epoch, BTreeSet::new());
+        let op = DedupOp { request, key, action, began, id, claim: Hlc::ZERO, claims: 0, unanswered };
         let (tag, bytes) = (self.next_tag(), op.request.bytes());
         self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Dedup(op) });
         self.start_claim(step, tag, Hlc::ZERO);
@@ -308,9 +316,9 @@ impl Node {
         // A node that does not know the keyspace yet cannot have applied the operation.
         let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
         let policy = policy.ok_or(WriteOutcome::DedupAnswer(None))?;
-        let (dot, epoch) = (Dot::default(), self.state.epoch);
-        let version = Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None };
-        let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+        let (dot, epoch, lineage) = (Dot::default(), self.state.epoch, Lineage::NONE);
+        let version = Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None, lineage };
+        let apply = Some(Apply::new(ApplyAction::Dedup));
         let write = OwnerWrite::plain(key, version, Context::default(), false, Durability::Os);
         self.write_local(step, origin, OwnerWrite { apply, receipt: Some(id), ..write }, policy);
         Ok(())
@@ -346,13 +354,13 @@ impl Node {
     /// Ends the search for earlier attempts of a CRDT operation, and starts the operation's quorum read.
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
-        let dedup = DedupResult { claim: op.claim, known };
+        let dedup = DedupResult { claim: op.claim, known, began: op.began };
         // The quorum read starts as a separate operation, so it must pass the node's limit on running operations.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })
         } else {
-            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.operation), Some(dedup))
+            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.action), Some(dedup))
         };
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));

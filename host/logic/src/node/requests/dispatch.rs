@@ -9,11 +9,11 @@ use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::node::{Client, Kind, Node, Op, Step, Waiter};
 use crate::protocol::error::OpError;
+use crate::protocol::job::ApplyAction;
 use crate::protocol::operation::{Item, Operation, Target};
 use crate::protocol::page::Span;
 use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
-use bytes::Bytes;
 
 /// Which node coordinates a request.
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +53,17 @@ impl Node {
         let (client, request) = ((waiter, deadline), &request);
         match &request.operation {
             Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
+            Operation::Delete { key } if self.is_typed_write(request) => {
+                self.start_apply(step, client, request, key, ApplyAction::Delete)
+            }
             Operation::Delete { key } => self.start_write(step, client, request, key, Update::Delete),
             Operation::Get { key } => self.start_get(step, client, request, key),
-            Operation::Apply { key, operation } => self.start_apply(step, client, request, key, operation),
+            Operation::Apply { key, operation } => {
+                self.start_apply(step, client, request, key, ApplyAction::Operate(operation.clone()))
+            }
+            Operation::PutState { key, state } => {
+                self.start_apply(step, client, request, key, ApplyAction::Replace(state.clone()))
+            }
             Operation::View { key, query } => {
                 self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::View(query.clone()))
             }
@@ -123,20 +131,26 @@ impl Node {
         self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), timestamp_min)
     }
 
-    /// Starts an operation on a data type. For a possible retry, the replicas are first asked about earlier attempts.
+    /// Whether the request writes one value of a data type. Owners deduplicate the retries of such a write.
+    pub(crate) fn is_typed_write(&self, request: &Request) -> bool {
+        let is_typed = |key: &Key| self.keyspace(key.keyspace).is_ok_and(Keyspace::typed);
+        !request.operation.reads() && request.operation.key().is_some_and(is_typed)
+    }
+
+    /// Starts a write to a data type. For a possible retry, the replicas are first asked about earlier attempts.
     fn start_apply(
         &mut self,
         step: &mut Step<'_>,
         client: Client,
         request: &Request,
         key: &Key,
-        operation: &Bytes,
+        action: ApplyAction,
     ) -> Result<(), OpError> {
-        let retry = self.needs_dedup(step, request, (key, operation), step.now.mono_us);
-        let (request, key, operation) = (request.clone(), key.clone(), operation.clone());
+        let retry = self.needs_dedup(step, request, (key, &action), step.now.mono_us);
+        let (request, key) = (request.clone(), key.clone());
         match retry {
-            Some(id) => self.start_dedup(step, client, request, (key, operation), id),
-            None => self.read_for_apply(step, client, request, (key, operation), None),
+            Some(id) => self.start_dedup(step, client, request, (key, action), id),
+            None => self.read_for_apply(step, client, request, (key, action), None),
         }
     }
 

@@ -48,7 +48,7 @@ impl Node {
         };
         let rank = |owner: &&NodeId| (self.is_alive(**owner), Some(**owner) == followed);
         let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
-        let typed = matches!(request.operation, Operation::Apply { .. });
+        let typed = self.is_typed_write(&request);
         let id = request.request_id.filter(|_| typed);
         let mut before = id.and_then(|id| self.forwarded_ops.owner_of(id));
         if self.owners_dedup() && before.take().is_some() {
@@ -116,7 +116,7 @@ impl Node {
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
-        let can_dedup = || matches!(request.operation, Operation::Apply { .. }) && request.request_id.is_some();
+        let can_dedup = || self.is_typed_write(request) && request.request_id.is_some();
         let may_retry = request.operation.reads() || self.owners_dedup() && can_dedup();
         let unknown = self.unknown_outcome(request);
         self.forward_to_next(step, tag, may_retry, unknown);

@@ -5,6 +5,7 @@ use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, Next};
 use crate::model::id::{Key, NodeId};
+use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
@@ -234,7 +235,11 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
     }
     if policy.typed() {
         let states = versions.iter().filter_map(|version| version.value.clone()).collect();
-        return (show == Show::Values).then_some(PluginInput::View { states, text: Bytes::new() });
+        return match show {
+            Show::Values => Some(PluginInput::View { states, text: Bytes::new() }),
+            Show::States => (versions.len() > 1).then_some(PluginInput::Join(states)),
+            Show::Keys | Show::PartitionKeys | Show::Count => None,
+        };
     }
     let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;
     (merges && versions.len() > 1).then(|| PluginInput::Merge(Box::new(replica::siblings(key, versions))))
@@ -243,6 +248,6 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
 /// Wraps the result of a CRDT query in one version for the client, with the timestamp of the latest state.
 fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
     let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
-    let digest = value_digest(Some(&answer));
-    latest.map(|latest| Version { value: Some(answer), digest, ..latest }).into_iter().collect()
+    let (digest, expires_ms) = (value_digest(Some(&answer)), lineage::expires_ms(states.iter()));
+    latest.map(|latest| Version { value: Some(answer), digest, expires_ms, ..latest }).into_iter().collect()
 }

@@ -14,7 +14,8 @@ use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
 use crate::cluster::Keyspace;
 use crate::model::context::Context;
-use crate::model::id::Key;
+use crate::model::id::{Epoch, Key};
+use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::{Version, value_digest};
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
@@ -22,9 +23,8 @@ use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Job, PluginInput, PluginJob, PluginOutput};
+use crate::protocol::job::{ApplyAction, Job, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::Tag;
-use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
@@ -38,6 +38,8 @@ pub(crate) struct PluginOp {
     key: Key,
     call: PluginCall,
     begun: MonoUs,
+    /// The epoch in which the request began.
+    began: Epoch,
     /// The plugin call that is running. `None` during the quorum read that precedes the call.
     pending: Option<PendingCall>,
 }
@@ -49,9 +51,9 @@ pub(crate) enum PluginCall {
     Merge,
     /// The data type plugin answers this query of a client.
     View(Bytes),
-    /// The data type plugin applies this CRDT operation. For a retry, the second field reports whether a replica has
-    /// already applied the operation.
-    Apply(Bytes, Option<DedupResult>),
+    /// The local store applies this write to the data type. For a retry, the replicas have already reported on earlier
+    /// attempts.
+    Apply(ApplyAction, Option<DedupResult>),
 }
 
 /// The running plugin call that a client's read waits for.
@@ -66,6 +68,11 @@ enum PendingCall {
 }
 
 impl PluginOp {
+    /// The epoch in which the request began, if the request is a write.
+    pub(crate) fn write_began(&self) -> Option<Epoch> {
+        matches!(self.call, PluginCall::Apply(..)).then_some(self.began)
+    }
+
     pub(crate) const fn request(&self) -> &Request {
         &self.request
     }
@@ -92,7 +99,8 @@ impl Node {
         let merges = matches!(call, PluginCall::Merge);
         let read = self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.state.epoch)).with_deletes(merges);
         let (tag, bytes) = (self.next_tag(), request.bytes());
-        let kind = Kind::Plugin(PluginOp { request, key, call, begun: step.now.mono_us, pending: None });
+        let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.state.epoch };
+        let kind = Kind::Plugin(PluginOp { request, key, call, begun: step.now.mono_us, began, pending: None });
         self.insert_op(tag, Op { waiter, deadline, bytes, kind });
         self.begin_read(step, Op { waiter: Waiter::Plugin(tag), deadline, bytes: 0, kind: Kind::Read(read) });
         Ok(())
@@ -104,10 +112,10 @@ impl Node {
         step: &mut Step<'_>,
         client: Client,
         request: Request,
-        (key, operation): (Key, Bytes),
+        (key, action): (Key, ApplyAction),
         dedup: Option<DedupResult>,
     ) -> Result<(), OpError> {
-        self.start_plugin_op(step, client, request, key, PluginCall::Apply(operation, dedup))
+        self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, dedup))
     }
 
     /// Passes the versions that a quorum read returned on to the keyspace's plugin.
@@ -121,26 +129,27 @@ impl Node {
             Err(error) => return self.finish(step, tag, Err(error)),
         };
         match &op.call {
-            PluginCall::View(text) => self.start_view(step, tag, versions, text.clone()),
+            PluginCall::View(text) => self.start_view(step, tag, &versions, text.clone()),
             PluginCall::Merge => self.start_merge(step, tag, versions, context),
-            PluginCall::Apply(operation, dedup) => {
-                let input = ApplyInput { versions, context: context.unwrap_or_default(), dedup: dedup.clone() };
-                self.apply_operation(step, tag, operation.clone(), input);
+            PluginCall::Apply(action, dedup) => {
+                let context = context.unwrap_or_default();
+                let input = ApplyInput { versions, context, dedup: dedup.clone(), began: op.began };
+                self.apply_operation(step, tag, action.clone(), input);
             }
         }
     }
 
     /// Turns an operation on a data type into a write, after its quorum read.
-    fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, operation: Bytes, input: ApplyInput) {
+    fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, action: ApplyAction, input: ApplyInput) {
         let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else { return };
         let PluginOp { request, key, begun, .. } = op;
         // Check again for duplicates. If this node stalled during the quorum read, a retry may have run on another
         // node.
-        let retry = self.needs_dedup(step, &request, (&key, &operation), begun);
+        let retry = self.needs_dedup(step, &request, (&key, &action), begun);
         let started = match retry.filter(|id| input.dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
-            Some(id) => self.start_dedup(step, (waiter, deadline), request, (key, operation), id),
+            Some(id) => self.start_dedup(step, (waiter, deadline), request, (key, action), id),
             None => {
-                let (unknown, update) = (self.unknown_if_retry(&request), Update::Apply(operation, input));
+                let (unknown, update) = (self.unknown_if_retry(&request), Update::Apply(action, input));
                 self.start_write(step, (waiter, deadline), &request, &key, update)
                     .map_err(|e| prefer_unknown(unknown, e))
             }
@@ -157,8 +166,9 @@ impl Node {
     }
 
     /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
-    fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, text: Bytes) {
-        let states: Vec<Bytes> = versions.into_iter().filter_map(|version| version.value).collect();
+    fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], text: Bytes) {
+        let alive = lineage::alive(versions, step.now.wall_ms);
+        let states: Vec<Bytes> = alive.filter_map(|version| version.value.clone()).collect();
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
             return self.finish(step, tag, Ok(Answer::Viewed { answer: None }));
         };
@@ -244,7 +254,7 @@ impl Node {
 
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
-        let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
+        let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         // Return no "outcome unknown" error if the client marked the request as a retry. Every node deduplicates such a
         // request, so the client may safely try another node.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
@@ -255,7 +265,7 @@ impl Node {
     /// this node saw no earlier attempt. Also returns `None` if this node coordinated the attempt and is still an
     /// owner.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
-        let id = request.request_id.filter(|_| matches!(request.operation, Operation::Apply { .. }))?;
+        let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
         forwarded.or_else(|| (!is_owner && self.request_ids.contains(id)).then_some(EarlierAttempt::Here))
     }

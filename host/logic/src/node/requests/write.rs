@@ -3,20 +3,21 @@
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
 use super::dedup::DedupResult;
-use crate::cluster::Keyspace;
+use crate::cluster::{Keyspace, PURGE_LEVEL};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
-use crate::model::id::{Dot, Key, NodeId};
+use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::time::{Hlc, Now};
-use crate::model::version::{Version, value_digest};
+use crate::model::version::{Lineage, Version, value_digest};
 use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::port::Policy;
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -27,8 +28,8 @@ use bytes::Bytes;
 pub(crate) enum Update {
     Put(Bytes),
     Delete,
-    /// An encoded CRDT operation, and the state of the key to which the operation is applied.
-    Apply(Bytes, ApplyInput),
+    /// A write to a data type, with the quorum read that it starts from.
+    Apply(ApplyAction, ApplyInput),
 }
 
 /// The state to which a CRDT operation is applied: the versions that a quorum read returned. For a retry, `dedup`
@@ -37,6 +38,8 @@ pub(crate) struct ApplyInput {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
     pub(crate) dedup: Option<DedupResult>,
+    /// The epoch in which the request began.
+    pub(crate) began: Epoch,
 }
 
 impl ApplyInput {
@@ -44,12 +47,11 @@ impl ApplyInput {
     /// - the operation with its input versions,
     /// - the causal context that the resulting write supersedes,
     /// - for a retry, the timestamp that fences off earlier attempts.
-    fn apply(self, operation: Bytes, connection: u64) -> (Apply, Context, Option<Hlc>) {
-        let Self { versions: mut seen, mut context, dedup } = self;
+    fn apply(self, mut apply: Apply) -> (Apply, Context, Option<Hlc>) {
+        let Self { versions: mut seen, mut context, dedup, .. } = self;
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
-        let mut action = ApplyAction::Operate(operation);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
-            action = ApplyAction::Rewrite(dot);
+            apply.action = ApplyAction::Rewrite(dot);
             // Merge the result of the quorum read with the record of the replica that applied the earlier attempt. A
             // version is dropped if the read or the record has superseded it.
             let (theirs, seen_there) = (record.versions(), record.context());
@@ -59,7 +61,7 @@ impl ApplyInput {
             seen.extend(new);
             context.unite(&seen_there);
         }
-        (Apply { seen, action, connection }, context, claim)
+        (Apply { seen, ..apply }, context, claim)
     }
 }
 
@@ -90,6 +92,7 @@ impl Node {
         let replicas = self.replica_set(key, request.sloppy, (request.quorum, request.node_confirms))?;
         let (mut value, mut expires_ms, mut superseded) = (None, 0, request.context.clone().unwrap_or_default());
         let (mut apply, mut receipt, mut claim) = (None, None, None);
+        let mut began = self.state.epoch;
         let write_hash = match update {
             Update::Put(bytes) => {
                 expires_ms = expiry_ms(request, keyspace, step.now);
@@ -97,10 +100,11 @@ impl Node {
             }
             Update::Delete => fingerprint(key, None),
             Update::Apply(..) if !replicas.owners.contains(&self.me) => return Err(self.lost_partition(request)),
-            Update::Apply(operation, input) => {
-                receipt = request.request_id.map(|id| ReceiptId::of(id, key, &operation));
-                let write_hash = fingerprint(key, Some(&operation));
-                let (begun, seen, of_retry) = input.apply(operation, request.connection);
+            Update::Apply(action, input) => {
+                receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
+                let write_hash = fingerprint(key, Some(&action.input()));
+                (expires_ms, began) = (expiry_ms(request, keyspace, step.now), input.began);
+                let (begun, seen, of_retry) = input.apply(self.new_apply(step.now, request, keyspace, action));
                 (apply, superseded, claim) = (Some(begun), seen, of_retry);
                 write_hash
             }
@@ -109,6 +113,7 @@ impl Node {
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
+        (op.began, op.is_operation) = (began, matches!(request.operation, Operation::Apply { .. }));
         // Record the request id only after all checks. A rejected request would leave the id marked as in progress.
         if let Some(id) = request.request_id {
             match if claim.is_some() {
@@ -133,6 +138,17 @@ impl Node {
         self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request.request_id } });
         self.begin_write(step, tag);
         Ok(())
+    }
+
+    /// Describes a write to a data type for the local store, without the result of its quorum read.
+    fn new_apply(&self, now: Now, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
+        Apply {
+            connection: request.connection,
+            wall_ms: now.wall_ms,
+            keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
+            with_lineage: self.state.level >= PURGE_LEVEL,
+            ..Apply::new(action)
+        }
     }
 
     /// The error for a CRDT operation if this node lost the key's partition during the operation's quorum read.
@@ -189,7 +205,7 @@ impl Node {
         let digest = value_digest(value.as_deref());
         let unallocated = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
         let dot = if policy.causal { unallocated } else { self.next_dot() };
-        Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value }
+        Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value, lineage: Lineage::NONE }
     }
 
     /// Sends a write to all owners that have not answered, or only to the given owner.
@@ -314,7 +330,7 @@ impl Node {
         // The new timestamp must also exceed that of the previous attempt, which may be ahead of this node's clock.
         let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
-            version.dot = op.version.dot;
+            (version.dot, version.lineage) = (op.version.dot, op.version.lineage);
         }
         op.restart(version, replicas);
         self.stats.retimestamps += 1;

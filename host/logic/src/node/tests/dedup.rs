@@ -106,9 +106,8 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
         (&apply.action, &apply.seen[..], job.superseded.covers(dot)),
         (&ApplyAction::Rewrite(dot), theirs.versions(), true)
     );
-    let (state, superseded) = ("3/1/40 a".into(), theirs.context());
-    let out = solo
-        .feed(done(job.job, Outcome::Written(WriteOutcome::Applied { counter: 50, state, superseded, reply: None })));
+    let outcome = crate::testing::applied(job, 50, "3/1/40 a", theirs.context());
+    let out = solo.feed(done(job.job, Outcome::Written(outcome)));
     let out = solo.written(N2, tag(&out), WriteOutcome::Stored);
     assert!(matches!(reply(&out), Some(Ok(Answer::Applied { acks: 2, .. }))), "{out:?}");
 }

@@ -49,8 +49,10 @@ fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
     solo.found(to, tag, ReadOutcome::Record(theirs()))
 }
 
-fn applied(counter: u64) -> WriteOutcome {
-    WriteOutcome::Applied { counter, state: "2/2/7 x\n1/1/40 a".into(), superseded: theirs().context(), reply: None }
+/// The result of the local write among `effects`.
+fn applied(effects: &[Effect]) -> WriteOutcome {
+    let job = effects.iter().find_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job) } else { None });
+    crate::testing::applied(job.unwrap(), 40, "2/2/7 x\n1/1/40 a", theirs().context())
 }
 
 fn writes(effects: &[Effect]) -> Vec<(NodeId, Bytes, Context)> {
@@ -74,7 +76,7 @@ fn an_operation_starts_from_a_quorum_read_and_its_result_is_replicated() {
         (theirs().context(), theirs().into_versions())
     );
     assert!(writes(&out).is_empty(), "no replication before the local store has applied it");
-    let out = solo.feed(done(job.job, Outcome::Written(applied(40))));
+    let out = solo.feed(done(job.job, Outcome::Written(applied(&out))));
     let mut sent = writes(&out);
     sent.sort_by_key(|(to, ..)| *to);
     let state = Bytes::from("2/2/7 x\n1/1/40 a");
@@ -109,7 +111,7 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     let out = solo.submit(Request { deadline_ms: Some(100), ..apply("a") });
     let out = read(&mut solo, &out);
     let job = own_write(&out).0;
-    solo.feed(done(job, Outcome::Written(applied(40))));
+    solo.feed(done(job, Outcome::Written(applied(&out))));
     let out = solo.after(200);
     assert!(matches!(reply(&out), Some(Err(OpError::Timeout { .. }))), "{out:?}");
     for refused in [Refused::Busy, Refused::DamagedRecord] {

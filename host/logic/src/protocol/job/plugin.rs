@@ -30,6 +30,8 @@ pub enum PluginInput {
         /// The client's query, in the data type's own format.
         text: Bytes,
     },
+    /// States of a data type that an export needs as one state. The result is a [`PluginOutput::View`].
+    Join(Vec<Bytes>),
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
     /// One plugin input for each key of a range or a scan that needs the plugin.
@@ -41,7 +43,7 @@ impl PluginInput {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = match self {
-            Self::View { states, .. } => states,
+            Self::View { states, .. } | Self::Join(states) => states,
             Self::Merge(siblings) => &siblings.values,
             Self::Many(inputs) => return inputs.iter().map(Self::bytes).sum(),
         };
@@ -51,6 +53,7 @@ impl PluginInput {
     fn call(&self, plugin: ResolverHash, types: &dyn DataTypes, resolve: &dyn Resolve) -> PluginOutput {
         match self {
             Self::View { states, text } => PluginOutput::View(types.view(plugin, states, text)),
+            Self::Join(states) => PluginOutput::View(types.join(plugin, states)),
             Self::Merge(siblings) => PluginOutput::Merge(resolve.merge(plugin, siblings)),
             Self::Many(inputs) => {
                 PluginOutput::Many(inputs.iter().map(|one| one.call(plugin, types, resolve)).collect())
@@ -61,7 +64,7 @@ impl PluginInput {
     fn timed_out(&self) -> PluginOutput {
         let reason = || "it did not run before the deadline".into();
         match self {
-            Self::View { .. } => PluginOutput::View(Err(TypeError::Failed(reason()))),
+            Self::View { .. } | Self::Join(_) => PluginOutput::View(Err(TypeError::Failed(reason()))),
             Self::Merge(_) => PluginOutput::Merge(Err(ResolveError::Failed(reason()))),
             Self::Many(inputs) => PluginOutput::Many(inputs.iter().map(Self::timed_out).collect()),
         }

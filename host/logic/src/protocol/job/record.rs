@@ -53,6 +53,20 @@ pub struct Apply {
     pub action: ApplyAction,
     /// The client connection that sent the operation. A plugin failure is attributed to this connection.
     pub connection: u64,
+    /// The coordinator's wall clock in Unix milliseconds, which decides whether the value has expired.
+    pub wall_ms: u64,
+    /// Neither the request nor the keyspace sets a lifetime, so an existing value keeps its expiry.
+    pub keeps_expiry: bool,
+    /// All members can read the lineage of a version ([`crate::model::lineage`]), so a new value gets one.
+    pub with_lineage: bool,
+}
+
+impl Apply {
+    /// A write to a data type without a quorum read, a client or a clock.
+    #[must_use]
+    pub const fn new(action: ApplyAction) -> Self {
+        Self { seen: Vec::new(), action, connection: 0, wall_ms: 0, keeps_expiry: false, with_lineage: false }
+    }
 }
 
 /// What a write job does to the state of a CRDT.
@@ -60,11 +74,27 @@ pub struct Apply {
 pub enum ApplyAction {
     /// Apply this client operation to the CRDT state.
     Operate(Bytes),
+    /// Delete the value, so that the next operation starts from an empty state.
+    Delete,
+    /// Delete the value, and store this state instead.
+    Replace(Bytes),
     /// Replicate the existing CRDT state again. An earlier attempt applied the operation under this dot, but may have
     /// missed its quorum.
     Rewrite(Dot),
     /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
     Dedup,
+}
+
+impl ApplyAction {
+    /// The bytes that distinguish this write from other writes with the same request id and key.
+    #[must_use]
+    pub fn input(&self) -> Bytes {
+        match self {
+            Self::Operate(input) | Self::Replace(input) => input.clone(),
+            Self::Delete => Bytes::from_static(b"\0delete"),
+            Self::Rewrite(_) | Self::Dedup => Bytes::new(),
+        }
+    }
 }
 
 /// Reads a record or its digest from this node's store.

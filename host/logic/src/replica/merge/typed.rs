@@ -1,23 +1,74 @@
-//! Applies operations on data types (CRDTs) to the local record.
+//! Applies operations, deletes and replacements to the local record of a data type (CRDT).
 
 use super::{Ports, Slot};
 use crate::index::digest;
 use crate::index::receipt::{self, Receipt};
 use crate::model::id::Dot;
+use crate::model::lineage;
 use crate::model::record::Record;
-use crate::model::version::{Version, value_digest};
+use crate::model::time::Hlc;
+use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{NewState, StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::shadow::{Called, TrialCollector};
+use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// The value of a key from which a write to a data type starts.
+struct Base {
+    /// The states that are neither deleted nor expired.
+    states: Vec<Bytes>,
+    /// The lineage of a state that continues this value.
+    lineage: Lineage,
+    /// When the value expires, in Unix milliseconds. Zero means never.
+    expires_ms: u64,
+    /// A cutoff that deletes all the states, and the states of concurrent operations that build on them.
+    cutoff_all: Hlc,
+}
+
+impl Base {
+    fn of(versions: &[Version], job: &WriteJob, apply: &Apply) -> Self {
+        let cutoff = lineage::cutoff(versions, apply.wall_ms);
+        let alive = lineage::born_since(versions, cutoff);
+        let births = alive.clone().map(|state| state.lineage.born);
+        let now = job.version.written.max(cutoff);
+        let first_birth = if apply.with_lineage || cutoff > Hlc::ZERO { now } else { Hlc::ZERO };
+        Self {
+            states: alive.clone().filter_map(|state| state.value.clone()).collect(),
+            lineage: Lineage { born: births.clone().min().unwrap_or(first_birth), cutoff },
+            expires_ms: lineage::expires_ms(alive),
+            cutoff_all: births.map(Hlc::next).fold(now, Hlc::max),
+        }
+    }
+}
+
+/// The content of the version that a write to a data type creates.
+struct Content {
+    /// `None` for a tombstone.
+    state: Option<Bytes>,
+    lineage: Lineage,
+    expires_ms: u64,
+    reply: Option<Bytes>,
+}
+
+impl Content {
+    const fn tombstone(cutoff: Hlc) -> Self {
+        Self { state: None, lineage: Lineage { born: Hlc::ZERO, cutoff }, expires_ms: 0, reply: None }
+    }
+
+    const fn state(state: Bytes, lineage: Lineage, expires_ms: u64) -> Self {
+        Self { state: Some(state), lineage, expires_ms, reply: None }
+    }
+}
+
 impl Slot {
-    /// Joins the local CRDT states with those that the coordinator read, and applies the operation to the result. One
-    /// new version supersedes all of these states. If the plugin fails, the record is unchanged.
+    /// Joins the local CRDT states with those that the coordinator read, and applies the write to the result. One new
+    /// version supersedes all of these states. If the plugin fails, the record is unchanged.
     ///
-    /// If this replica has already stored the operation, the joined state is written without applying it again.
+    /// If this replica has already stored the write, the joined state is written without applying the write again.
     pub(super) fn apply(
         &mut self,
         i: usize,
@@ -50,57 +101,80 @@ impl Slot {
         let mut superseded = self.superseded.clone();
         superseded.unite(&job.superseded);
         held.iter().for_each(|version| superseded.add(version.dot));
-        let states = self.states(&held, job, apply);
+        let base = Base::of(&self.inputs(held, job, apply), job, apply);
         let Dot { node, incarnation, .. } = job.version.dot;
         let clock = job.allocate_dot.unwrap_or(job.version.written.0);
         let Some(counter) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
             return WriteOutcome::Refused(Refused::Damaged);
         };
-        let made = match &apply.action {
-            // A deduplication entry shows that this replica applied the operation. The local record no longer includes
-            // the result, because the record was dropped or lost since.
-            ApplyAction::Operate(_) if known.is_some_and(|known| !superseded.covers(known.dot)) => {
-                return WriteOutcome::Refused(Refused::Store);
-            }
-            ApplyAction::Operate(operation) if known.is_none() => {
-                let at = (Dot { node, incarnation: ports.dots.actor(incarnation), counter }, job.version.written);
-                let made = ports.types.apply(self.policy.resolver, at, &states, operation);
-                if let Ok(NewState { state, .. }) = &made {
-                    let (operation, made) = (operation.clone(), state.clone());
-                    let called = || Called::Operation { at, states, operation, made };
-                    collector.add_operation(&job.key, self.policy.resolver, called);
-                }
-                made
-            }
-            // The local disk has lost data: this node applied the operation earlier, but the stored record lacks the
-            // result.
-            ApplyAction::Rewrite(dot) if !superseded.covers(*dot) || states.is_empty() => {
+        let dot = Dot { node, incarnation, counter };
+        let action = match (&apply.action, known) {
+            // This node applied the write earlier, but the stored record lacks the result. So the local disk has lost
+            // data.
+            (ApplyAction::Rewrite(dot), _)
+                if !superseded.covers(*dot) || base.states.is_empty() && base.lineage.cutoff == Hlc::ZERO =>
+            {
                 return WriteOutcome::Refused(Refused::DamagedRecord);
             }
-            ApplyAction::Dedup | ApplyAction::Operate(_) | ApplyAction::Rewrite(_) => {
-                ports.types.join(self.policy.resolver, &states).map(|state| NewState { state, reply: None })
-            }
+            (action @ ApplyAction::Rewrite(_), _) | (action, None) => action,
+            (_, Some(known)) if superseded.covers(known.dot) => &ApplyAction::Rewrite(known.dot),
+            // This replica stored the write earlier, but the record that contained it was dropped, purged or lost.
+            (_, Some(_)) => return WriteOutcome::Refused(Refused::Store),
         };
-        let NewState { state, reply } = match made {
-            Ok(made) if u32::try_from(made.state.len()).is_ok() => made,
+        let content = self.content((job, apply, action), base, dot, ports, collector);
+        let Content { state, lineage, expires_ms, reply } = match content {
+            Ok(content) if content.state.as_ref().is_none_or(|state| u32::try_from(state.len()).is_ok()) => content,
             Ok(_) => return WriteOutcome::NotApplied(TypeError::Failed("the new state is too large".into())),
             Err(error) => {
                 self.blame(job, apply, &error, ports);
                 return WriteOutcome::NotApplied(error);
             }
         };
-        let version = Version {
-            dot: Dot { node, incarnation, counter },
-            digest: value_digest(Some(&state)),
-            value: Some(state.clone()),
-            ..job.version.clone()
-        };
-        let receipt = |id| Receipt { id, dot: version.dot, written: version.written };
+        let digest = value_digest(state.as_deref());
+        let version = Version { dot, digest, value: state, lineage, expires_ms, ..job.version };
+        let receipt = |id| Receipt { id, dot, written: version.written };
         self.receipts.extend(job.receipt.map(receipt));
         self.supersede(&superseded);
-        self.put(version, false);
+        self.put(version.clone(), false);
         self.jobs.push(i);
-        WriteOutcome::Applied { counter, state, superseded, reply }
+        WriteOutcome::Applied { version: Box::new(version), superseded, reply }
+    }
+
+    /// Computes what the new version with this dot contains. Calls the data type, except for a tombstone.
+    fn content(
+        &self,
+        (job, apply, action): (&WriteJob, &Apply, &ApplyAction),
+        Base { states, lineage, expires_ms, cutoff_all }: Base,
+        dot: Dot,
+        ports: Ports<'_>,
+        collector: &mut TrialCollector<'_>,
+    ) -> Result<Content, TypeError> {
+        let plugin = self.policy.resolver;
+        match action {
+            ApplyAction::Operate(operation) => {
+                let actor = lineage.actor(ports.dots.actor(dot.incarnation));
+                let at = (Dot { incarnation: actor, ..dot }, job.version.written);
+                let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
+                let (operation, made) = (operation.clone(), state.clone());
+                collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
+                let expires_ms = if apply.keeps_expiry { expires_ms } else { job.version.expires_ms };
+                Ok(Content { reply, ..Content::state(state, lineage, expires_ms) })
+            }
+            ApplyAction::Delete => Ok(Content::tombstone(cutoff_all)),
+            ApplyAction::Replace(state) => {
+                // Join the state with itself, so that the plugin must decode it.
+                let state = ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
+                    TypeError::Failed(reason) => TypeError::Refused(format!("it can't read this state: {reason}")),
+                    error => error,
+                })?;
+                Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
+            }
+            // The value was deleted or has expired since the first attempt.
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
+                ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
+            }
+        }
     }
 
     /// Counts a failed operation towards the quarantine of its data type.
@@ -131,15 +205,17 @@ impl Slot {
         }
     }
 
-    /// Collects the CRDT states to which an operation is applied. The states come from the local record and from the
+    /// Collects the versions that a write starts from. They come from two sources: the local record and the
     /// coordinator's quorum read.
     ///
-    /// Omits a local state if the read's causal context covers it and the read did not return it. Omits a state from
-    /// the read if the local record already has it or supersedes it.
-    fn states(&self, held: &[Version], job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Bytes> {
+    /// A version from one source is omitted if the other source has superseded that version. The read's causal context
+    /// covers the versions that the read returned, but those versions do not count as superseded.
+    fn inputs(&self, mut held: Vec<Version>, job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Version> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
-        let ours = held.iter().filter(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));
-        let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(held, v.dot));
-        ours.chain(theirs).filter_map(|version| version.value.clone()).collect()
+        let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));
+        let theirs: Vec<Version> = theirs.cloned().collect();
+        held.retain(|v| !job.superseded.covers(v.dot) || has(seen, v.dot));
+        held.extend(theirs);
+        held
     }
 }

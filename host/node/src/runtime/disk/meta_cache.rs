@@ -131,11 +131,19 @@ mod tests {
     use super::*;
     use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
     use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::Version;
+    use mks_logic::model::version::{Lineage, Version};
 
     fn record(counter: u64) -> Record {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
-        Record::of(Version { dot, written: Hlc(counter), epoch: Epoch(1), expires_ms: 0, digest: 0, value: None })
+        Record::of(Version {
+            dot,
+            written: Hlc(counter),
+            epoch: Epoch(1),
+            expires_ms: 0,
+            digest: 0,
+            value: None,
+            lineage: Lineage::NONE,
+        })
     }
 
     #[test]

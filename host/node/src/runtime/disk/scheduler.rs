@@ -146,7 +146,7 @@ mod tests {
     use mks_logic::model::context::Context;
     use mks_logic::model::id::{Dot, Epoch, Key};
     use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::Version;
+    use mks_logic::model::version::{Lineage, Version};
     use mks_logic::port::{Durability, Policy};
     use mks_logic::protocol::job::JobId;
 
@@ -158,7 +158,15 @@ mod tests {
         WriteJob {
             job: JobId(1),
             key: Key { keyspace, partition_key: "k".into(), sort_key: "".into() },
-            version: Version { dot, written: Hlc(1), epoch, expires_ms: 0, digest: 0, value: None },
+            version: Version {
+                dot,
+                written: Hlc(1),
+                epoch,
+                expires_ms: 0,
+                digest: 0,
+                value: None,
+                lineage: Lineage::NONE,
+            },
             superseded: Context::default(),
             allocate_dot: None,
             fresh: true,

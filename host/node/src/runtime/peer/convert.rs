@@ -244,6 +244,7 @@ mod tests {
             expires_ms: 6,
             digest: value_digest(Some(b"value")),
             value: Some("value".into()),
+            lineage: mks_logic::model::version::Lineage::NONE,
         };
         let request = Request {
             quorum: Some(2),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
-use mks_logic::model::version::Version;
+use mks_logic::model::version::{Lineage, Version};
 use mks_logic::port::{Durability, ResolverHash, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
@@ -43,6 +43,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Batch { .. } => return Bytes::new(),
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, query } => WireOperation::View(typed(key, query)),
+        Operation::PutState { key, state } => WireOperation::PutState(typed(key, state)),
         Operation::List(listing) => WireOperation::List(ForwardedList {
             span: Some(span_to_wire(listing.span.clone())),
             show: wire_show(listing.show),
@@ -91,6 +92,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Delete(wire) => Operation::Delete { key: key(Some(wire))? },
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, query: wire.text },
+            WireOperation::PutState(wire) => Operation::PutState { key: key(wire.key)?, state: wire.text },
             WireOperation::List(wire) => Operation::List(Listing {
                 span: span(wire.span)?,
                 show: show(wire.show)?,
@@ -337,7 +339,7 @@ fn limited_part(what: &str) -> &'static str {
 
 /// What a range read or scan can return: values, keys, partition keys or a count. Each choice is sent to peers as its
 /// index in this array.
-const SHOWS: [Show; 4] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count];
+const SHOWS: [Show; 5] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States];
 
 fn wire_show(show: Show) -> u32 {
     SHOWS.iter().position(|known| *known == show).unwrap_or_default() as u32
@@ -418,6 +420,7 @@ fn version(wire: ForwardedVersion) -> Version {
         expires_ms: wire.expires_ms,
         digest: wire.digest,
         value: wire.value,
+        lineage: Lineage::NONE,
     }
 }
 

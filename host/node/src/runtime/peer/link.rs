@@ -260,7 +260,7 @@ mod tests {
     use mks_logic::model::context::Context;
     use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId};
     use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::Version;
+    use mks_logic::model::version::{Lineage, Version};
     use mks_logic::port::Durability;
     use mks_logic::protocol::answer::Answer;
     use mks_logic::protocol::message::Tag;
@@ -277,6 +277,7 @@ mod tests {
             expires_ms: u64::MAX,
             digest: u64::MAX,
             value: Some(vec![0; value_bytes].into()),
+            lineage: Lineage::NONE,
         };
         let (superseded, ring_digest, durability) = (Context::default(), RingDigest(u32::MAX), Durability::Sync);
         let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));

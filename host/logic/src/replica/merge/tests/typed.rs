@@ -15,7 +15,7 @@ fn tally() -> Key {
 /// quorum.
 fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     let action = ApplyAction::Operate(Bytes::from_static(text.as_bytes()));
-    let apply = Some(Apply { seen: seen.versions().to_vec(), action, connection: 0 });
+    let apply = Some(Apply { seen: seen.versions().to_vec(), ..Apply::new(action) });
     let policy = formed(1, (1, 1, 1)).keyspaces[&TALLIES].policy();
     let superseded = seen.context();
     WriteJob { allocate_dot: Some(at), superseded, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
@@ -23,11 +23,18 @@ fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
 
 /// Builds the write job by which another owner stores the CRDT state that `job` produced.
 fn replicated(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
-    let WriteOutcome::Applied { counter, state, superseded, .. } = outcome else { panic!("{outcome:?}") };
-    let text = std::str::from_utf8(state).unwrap();
-    let version = Version { dot: Dot { counter: *counter, ..job.version.dot }, ..version(1, 0, Hlc(1), Some(text)) };
-    let version = Version { written: job.version.written, ..version };
-    WriteJob { version, superseded: superseded.clone(), allocate_dot: None, apply: None, ..job.clone() }
+    let WriteOutcome::Applied { version, superseded, .. } = outcome else { panic!("{outcome:?}") };
+    let (version, superseded) = (Version::clone(version), superseded.clone());
+    WriteJob { version, superseded, allocate_dot: None, apply: None, ..job.clone() }
+}
+
+/// The counter of the dot that each applied operation got.
+fn counters(outcomes: &[WriteOutcome]) -> Vec<u64> {
+    let counter = |outcome: &WriteOutcome| match outcome {
+        WriteOutcome::Applied { version, .. } => version.dot.counter,
+        other => panic!("{other:?}"),
+    };
+    outcomes.iter().map(counter).collect()
 }
 
 fn commit_group(disk: &Disk, jobs: &[WriteJob]) -> Vec<WriteOutcome> {
@@ -46,10 +53,7 @@ fn each_operation_starts_from_the_one_before_it_also_within_one_commit() {
     let disk = Disk::default();
     let nothing = Record::default();
     let outcomes = commit_group(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
-    assert!(matches!(
-        outcomes[..],
-        [WriteOutcome::Applied { counter: 10, .. }, WriteOutcome::Applied { counter: 11, .. }]
-    ));
+    assert_eq!(counters(&outcomes), [10, 11]);
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
     disk.restart();
     commit_group(&disk, &[operate(12, "c", &nothing)]);
@@ -118,11 +122,12 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     commit_group(&disk, &[operate(10, "a", &nothing), operate(11, "b", &nothing)]);
     let again = |at, counter| {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
-        let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Rewrite(dot), connection: 0 });
+        let apply = Some(Apply::new(ApplyAction::Rewrite(dot)));
         WriteJob { apply, ..operate(at, "", &nothing) }
     };
     let outcomes = commit_group(&disk, &[again(20, 10)]);
-    assert!(matches!(&outcomes[..], [WriteOutcome::Applied { counter: 12, reply: None, .. }]), "{outcomes:?}");
+    assert!(matches!(&outcomes[..], [WriteOutcome::Applied { reply: None, .. }]), "{outcomes:?}");
+    assert_eq!(counters(&outcomes), [12]);
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
     // The retry claims that its first attempt got dot counter 77. The record does not cover that dot, so the owner must
     // refuse the retry.
@@ -135,7 +140,7 @@ fn with_receipt(job: WriteJob, id: u64) -> WriteJob {
 
 /// Sends a deduplication query, which asks whether the replica has stored an operation.
 fn dedup(disk: &Disk, id: u64) -> Option<(Dot, Record)> {
-    let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+    let apply = Some(Apply::new(ApplyAction::Dedup));
     let job = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
     match commit_group(disk, &[with_receipt(job, id)]).remove(0) {
         WriteOutcome::DedupAnswer(known) => known,
@@ -168,11 +173,98 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
 fn an_operation_whose_commit_failed_leaves_no_receipt() {
     let disk = Disk::default();
     disk.fail(Some(StoreError::Io("injected failure".into())));
-    let apply = Some(Apply { seen: Vec::new(), action: ApplyAction::Dedup, connection: 0 });
+    let apply = Some(Apply::new(ApplyAction::Dedup));
     let asks = WriteJob { apply, allocate_dot: None, fresh: false, ..operate(1, "", &Record::default()) };
     let first = with_receipt(operate(10, "a", &Record::default()), 7);
     let outcomes = commit_group(&disk, &[first, with_receipt(asks, 7)]);
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Store), WriteOutcome::Refused(Refused::Store)]);
     disk.fail(None);
     assert_eq!(dedup(&disk, 7), None);
+}
+
+/// A write at `at` milliseconds, in a cluster whose members can all read lineages.
+fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record) -> WriteJob {
+    let mut job = operate(Hlc::from_ms(at).0, "", seen);
+    let seen = seen.versions().to_vec();
+    let keeps_expiry = expires_ms.is_none();
+    job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, with_lineage: true, ..Apply::new(action) });
+    job.version.expires_ms = expires_ms.unwrap_or_default();
+    job
+}
+
+/// Commits a write that starts from the local record alone.
+fn write(disk: &Disk, at: u64, action: ApplyAction, expires_ms: Option<u64>) -> WriteOutcome {
+    commit_group(disk, &[write_at(at, action, expires_ms, &Record::default())]).remove(0)
+}
+
+fn add(text: &'static str) -> ApplyAction {
+    ApplyAction::Operate(text.into())
+}
+
+/// The operations that the value contains at `wall_ms`, sorted.
+fn value(disk: &Disk, wall_ms: u64) -> Vec<String> {
+    let record = disk.record(&tally());
+    let states = crate::model::lineage::alive(record.versions(), wall_ms).filter_map(|state| state.value.clone());
+    let text = states.map(|state| String::from_utf8(state.to_vec()).unwrap()).collect::<Vec<_>>().join("\n");
+    let operations: std::collections::BTreeSet<&str> = text.lines().filter_map(|l| l.split(' ').nth(1)).collect();
+    operations.into_iter().map(Into::into).collect()
+}
+
+#[test]
+fn after_a_delete_the_value_starts_empty_under_a_new_actor() {
+    let disk = Disk::default();
+    let actor = || lines(&disk)[0].split('/').nth(1).unwrap().to_owned();
+    write(&disk, 10, add("a"), None);
+    let first = actor();
+    write(&disk, 20, ApplyAction::Delete, None);
+    assert!(disk.record(&tally()).is_absent(0));
+    write(&disk, 30, add("b"), None);
+    assert_eq!(value(&disk, 30), ["b"]);
+    assert_ne!(actor(), first);
+}
+
+#[test]
+fn an_operation_that_is_concurrent_with_a_delete_does_not_bring_the_value_back() {
+    let (here, there) = (Disk::default(), Disk::default());
+    write(&here, 10, add("a"), None);
+    let mut concurrent = write_at(25, add("b"), None, &here.record(&tally()));
+    concurrent.version.dot.node = NodeId(2);
+    let outcome = commit_group(&there, std::slice::from_ref(&concurrent)).remove(0);
+    write(&here, 20, ApplyAction::Delete, None);
+    commit_group(&here, &[replicated(&concurrent, &outcome)]);
+    assert_eq!((here.record(&tally()).versions().len(), value(&here, 30)), (2, vec![]));
+    write(&here, 30, add("c"), None);
+    assert_eq!(value(&here, 30), ["c"]);
+}
+
+#[test]
+fn a_retry_from_before_a_delete_succeeds_and_changes_nothing() {
+    let disk = Disk::default();
+    let WriteOutcome::Applied { version, .. } = write(&disk, 10, add("a"), None) else { panic!() };
+    write(&disk, 20, ApplyAction::Delete, None);
+    assert!(write(&disk, 30, ApplyAction::Rewrite(version.dot), None).is_stored());
+    assert!(disk.record(&tally()).is_absent(0));
+}
+
+#[test]
+fn an_operation_keeps_or_renews_the_lifetime_and_an_expired_value_starts_empty() {
+    let disk = Disk::default();
+    write(&disk, 10, add("a"), Some(100));
+    write(&disk, 20, add("b"), None);
+    assert_eq!((value(&disk, 99).len(), value(&disk, 100).len()), (2, 0));
+    write(&disk, 90, add("c"), Some(200));
+    assert_eq!(value(&disk, 150), ["a", "b", "c"]);
+    write(&disk, 200, add("d"), None);
+    assert_eq!(value(&disk, u64::MAX), ["d"]);
+}
+
+#[test]
+fn an_imported_state_replaces_the_value_unless_the_plugin_can_not_read_it() {
+    let disk = Disk::default();
+    write(&disk, 10, add("a"), None);
+    let refused = write(&disk, 20, ApplyAction::Replace("no state".into()), None);
+    assert!(matches!(refused, WriteOutcome::NotApplied(TypeError::Refused(_))), "{refused:?}");
+    write(&disk, 30, ApplyAction::Replace("7/7/7 x".into()), None);
+    write(&disk, 40, add("b"), None);
+    assert_eq!(value(&disk, 40), ["b", "x"]);
 }

@@ -50,11 +50,19 @@ pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Mal
 pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::protocol::message::Message> {
     use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId, PartitionId};
     use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::{Version, value_digest};
+    use mks_logic::model::version::{Lineage, Version, value_digest};
     use mks_logic::protocol::message::{Message, Refused};
     use mks_logic::protocol::page::Span;
     let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
-    let version = Version { dot, written: Hlc(4), epoch: Epoch(5), expires_ms: 6, digest, value: Some("v".into()) };
+    let version = Version {
+        dot,
+        written: Hlc(4),
+        epoch: Epoch(5),
+        expires_ms: 6,
+        digest,
+        value: Some("v".into()),
+        lineage: Lineage::NONE,
+    };
     let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
     let row = Row { print: fingerprint(&engine_key, &record), engine_key, record };
     let span = Span {

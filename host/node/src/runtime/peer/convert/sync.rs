@@ -218,7 +218,7 @@ mod tests {
     use super::*;
     use mks_logic::model::id::{Dot, Incarnation, KeyspaceId, NodeId};
     use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::{Version, value_digest};
+    use mks_logic::model::version::{Lineage, Version, value_digest};
 
     const RANGE: Range = Range {
         partition: PartitionId(u16::MAX),
@@ -237,6 +237,7 @@ mod tests {
             expires_ms: 6,
             digest: value_digest(Some(b"value")),
             value: Some("value".into()),
+            lineage: Lineage::NONE,
         };
         let key = Key { keyspace: KeyspaceId(9), partition_key: "p".into(), sort_key: "s".into() };
         vec![(key, Record::of(version))]

@@ -59,6 +59,7 @@ fn replies() -> Vec<Reply> {
         expires_ms: 5,
         digest: 6,
         value: value.map(Bytes::from),
+        lineage: Lineage::NONE,
     };
     let refused = "2 disks are full".to_owned();
     let mut replies = vec![
