@@ -399,6 +399,11 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
     }
 }
 
+/// The outcome of a local write whose dot got this counter.
+pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
+    WriteOutcome::DotAllocated(crate::index::dots::Allocated { counter, skipped: 0 })
+}
+
 /// The outcome of the local write `job` to a data type, in which the plugin returned `state`.
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
     let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));

@@ -1,6 +1,7 @@
 //! Simulated clients. Each client sends one request at a time, retries some failures, and records the results in the
 //! history.
 
+use crate::endings;
 use crate::fault::Fault;
 use crate::history::{Action, History, Observed};
 use crate::lists;
@@ -10,8 +11,9 @@ use crate::plan::{MS, Plan, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};
+use mks_logic::cluster::Keyspace;
 use mks_logic::model::context::{Context, Span};
-use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
@@ -43,6 +45,8 @@ pub struct PendingRequest {
     pub events: Vec<usize>,
     /// Whether the receiving node can deduplicate a retry of this request, according to that node's cluster state.
     pub coordinates: bool,
+    /// The cluster's epoch when the client first sent the request.
+    pub epoch: Epoch,
 }
 
 impl PendingRequest {
@@ -69,6 +73,8 @@ pub struct Clients {
     retries: Rng,
     /// Whether the workload sends data type operations.
     typed: bool,
+    /// Decides which values get a lifetime, and which operations on data types become deletes.
+    endings: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
     /// The values and the causal context that each client last saw, with one map of keys per client. An extra map at
@@ -95,6 +101,7 @@ impl Clients {
             pages,
             retries,
             typed,
+            endings: Rng::new(plan.seed, part::ENDINGS + (1 << 32)),
             to_retry,
             known,
             open: BTreeMap::new(),
@@ -105,7 +112,14 @@ impl Clients {
     }
 
     /// Draws a client's pause before its next request, in microseconds.
-    pub fn pause(&mut self, plan: &Plan) -> u64 {
+    pub fn pause(&mut self, sim: &SimState) -> u64 {
+        let plan = &sim.plan;
+        if plan.rests {
+            // Clients work for three epochs. The pause after that ends at about the time when their deletes are purged.
+            let (cycle_us, work_us) = (13 * plan.epoch_us, 3 * plan.epoch_us);
+            let rest_us = Some(sim.now_us % cycle_us).filter(|at| *at > work_us).map_or(0, |at| cycle_us - at);
+            return rest_us + self.rng.between(100, 8 * plan.think_us);
+        }
         // In the workload for tombstone GC, a client sometimes pauses long enough for tombstones to be purged.
         let rests = plan.workload == Workload::Tombstones && self.rng.chance(10);
         self.rng.between(100, if rests { 12 * plan.epoch_us } else { plan.think_us })
@@ -141,7 +155,9 @@ impl Clients {
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            alive.contains(&pending.node) && owns && (same || !sim.plan.workload.is_causal())
+            // A much later retry may bring back a version that another client has deleted since, as a new write would.
+            let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
+            alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
         if let Some(again) = self.to_retry[client].take().filter(knows) {
             let (node, request) = (again.node, again.request.clone());
@@ -154,7 +170,8 @@ impl Clients {
         let delete_once = sim.plan.delete_once;
         let mut generator =
             Generator { rng: &mut self.rng, keys: &sim.keys, serial: &mut self.serial, known, delete_once };
-        let Generated { operation, context, observed } = sim.plan.workload.generate(&mut generator);
+        let Generated { operation, context, observed } =
+            endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
         // In runs that test late hints, send deletes through node 1, which lags up to one epoch behind the other nodes.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
@@ -174,6 +191,7 @@ impl Clients {
             session: None,
         };
         let request = self.page_of(request, node, sim);
+        let request = endings::with_lifetime(request, sim, &mut self.endings);
         let ticket = self.register(Some(client), node, (request.clone(), observed), sim);
         Some((node, ticket, request))
     }
@@ -217,11 +235,13 @@ impl Clients {
         };
         let observed = observed.into_iter().chain(std::iter::repeat_with(Observed::new));
         let begin = |((key, action), observed)| sim.history.begin(key, action, sim.now_us, observed);
-        let events = parts.into_iter().zip(observed).map(begin).collect();
+        let events: Vec<usize> = parts.into_iter().zip(observed).map(begin).collect();
+        let expiry = request.expires_ms.filter(|at| *at > 0);
+        sim.history.expiries.extend(events.iter().filter_map(|event| Some((*event, expiry?))));
         let machine = &sim.machines[node.0 as usize - 1];
         let (boot_id, (sent_us, sent_mono_us)) = (machine.boot_id, sent(machine, sim.now_us));
-        let coordinates = coordinates(&request, machine);
-        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates })
+        let (coordinates, epoch) = (coordinates(&request, machine), sim.log.state.epoch);
+        self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
     /// The simulator sends requests of its own to verify the cluster. Returns the values and the causal context that
@@ -368,6 +388,7 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
+        Operation::Delete { key } if state.keyspaces.get(&key.keyspace).is_some_and(Keyspace::typed) => true,
         Operation::Put { key, .. } | Operation::Delete { key } => {
             state.holds(machine.id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace))
         }

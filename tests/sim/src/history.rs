@@ -1,7 +1,7 @@
 //! The history of client operations, which the invariants check. Written values are unique, so a read identifies the
 //! write that it observed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A time on the simulator's global clock, which has no skew or drift, in microseconds.
 pub type TimeUs = u64;
@@ -41,6 +41,8 @@ pub struct History {
     pub events: Vec<Event>,
     /// The key index and value of every put that was sent.
     pub attempted: BTreeSet<(usize, u64)>,
+    /// The expiry time in Unix milliseconds of each write that has one, by its index in `events`.
+    pub expiries: BTreeMap<usize, u64>,
 }
 
 impl History {

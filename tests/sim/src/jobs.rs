@@ -103,8 +103,8 @@ impl World {
         let delay = self.rng.between(10, MS) * slow;
         if mutation != Some(Mutation::AckBeforeCommit) {
             for (job, mut outcome) in group.into_iter().zip(outcomes) {
-                if let (Some(Mutation::OldName), WriteOutcome::DotAllocated { counter }) = (mutation, &mut outcome) {
-                    *counter -= 1;
+                if let (Some(Mutation::OldName), WriteOutcome::DotAllocated(dot)) = (mutation, &mut outcome) {
+                    (dot.counter, dot.skipped) = (dot.counter - 1, 0);
                 }
                 self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
             }

@@ -19,6 +19,7 @@ mod clocks;
 pub mod rng;
 pub mod disk;
 mod drops;
+pub mod endings;
 pub mod fault;
 pub mod history;
 pub mod invariants;

@@ -13,6 +13,7 @@ use mks_logic::index::metadata::{RecordMeta, Row};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Lineage;
 use mks_logic::port::{Durability, Merged, Store};
 use mks_logic::protocol::job::{ApplyAction, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
 use std::collections::BTreeMap;
@@ -133,6 +134,14 @@ mutations! {
     RidEarly, "rid-early";
     /// Bug: tombstone GC selects tombstones to purge by their epoch alone, and ignores their timestamps.
     EpochAlone, "epoch-alone";
+    /// Bug: a replica purges values that have expired by its own clock, instead of by the time that all members agreed on.
+    ExpiryByOwnClock, "expiry-by-own-clock";
+    /// Bug: expired values are never purged.
+    ExpiredKept, "expired-kept";
+    /// Bug: a node forgets the version ids (dots) of purged records, and allocates them again.
+    PurgedDotsForgotten, "purged-dots-forgotten";
+    /// Bug: the delete of a CRDT supersedes only the states that it has read, so a concurrent operation undoes it.
+    CutoffLost, "cutoff-lost";
     /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
     CopiesAtOnce, "copies-at-once";
     /// Bug: after a keyspace's replication factor changes, a node still uses the initial factor to select the records
@@ -273,6 +282,9 @@ impl World {
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
+        }
+        if self.sim.plan.mutation == Some(Mutation::CutoffLost) && job.version.is_tombstone() {
+            job.version.lineage = Lineage::NONE;
         }
         let Some(apply) = &mut job.apply else { return };
         match self.sim.plan.mutation {

@@ -1,6 +1,7 @@
 //! Derives the parameters of a run from its seed: cluster, workload, faults and limits.
 
 pub(crate) mod part;
+mod special;
 
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
@@ -79,6 +80,12 @@ pub struct Plan {
     pub lists: bool,
     /// Whether some clients watch keys for changes.
     pub watched: bool,
+    /// Clients also delete values of data types.
+    pub deletes_types: bool,
+    /// The longest lifetime that clients give a value, or 0 if no value expires.
+    pub ttl_ms: u64,
+    /// All clients pause together from time to time, for long enough that records are purged.
+    pub rests: bool,
     pub keys: u64,
     pub clients: usize,
     /// The number of requests of all clients together.
@@ -206,6 +213,9 @@ impl Plan {
             neighbour: false,
             lists: false,
             watched: false,
+            deletes_types: false,
+            ttl_ms: 0,
+            rests: false,
             keys: rng.between(1, 7),
             clients,
             operations,
@@ -238,6 +248,7 @@ impl Plan {
         .lists()
         .normalize()
         .watchers()
+        .endings()
     }
 
     /// Whether the workload's keyspace resolves conflicts by timestamp alone (last write wins).
@@ -407,95 +418,6 @@ impl Plan {
     #[must_use]
     pub fn moves(&self) -> bool {
         self.faults.has(Fault::Members) || self.faults.has(Fault::Copies)
-    }
-
-    /// The plan for measuring the simulator's speed: five nodes, four clients and 13 requests per second for a minute.
-    /// Nodes crash, and links are cut in one or both directions.
-    #[must_use]
-    pub fn measured(seed: u64) -> Self {
-        let faults = [Fault::Kill, Fault::Cut, Fault::OneWay].into_iter().fold(FaultSet::default(), FaultSet::with);
-        Self {
-            nodes: 5,
-            spares: 0,
-            quorums: (3, 2, 2),
-            durability: Durability::Sync,
-            weak_percent: 0,
-            sloppy_percent: 0,
-            lists: false,
-            watched: false,
-            faults,
-            every_us: 2_000 * MS,
-            lasting_us: 1_000 * MS,
-            keys: 6,
-            clients: 4,
-            operations: 800,
-            think_us: 600 * MS,
-            load_us: 60_000 * MS,
-            epoch_us: 900_000 * MS,
-            limits: Limits {
-                deadline_default_ms: DEADLINE_MS,
-                deadline_max_ms: DEADLINE_MS,
-                tombstone_gc: true,
-                ..Limits::default()
-            },
-            ..Self::draw(seed)
-        }
-    }
-
-    /// Plans a simulation run of six weeks, in which one machine is off for 30 days. The run is cheap, because clients
-    /// send only a few requests a day and background work is rare.
-    #[must_use]
-    pub fn month(seed: u64) -> Self {
-        let (mut rng, hour_ms) = (Rng::new(seed, part::MONTH), 3_600_000);
-        let hour_us = hour_ms * MS;
-        let faults = [Fault::Kill, Fault::PowerCut, Fault::Cut, Fault::LogLag, Fault::Late];
-        let faults = faults.iter().copied().filter(|_| rng.chance(50)).fold(FaultSet::default(), FaultSet::with);
-        let gossip = GossipSettings {
-            probe_period_ms: hour_ms,
-            probe_timeout_ms: hour_ms / 10,
-            suspicion_ms: hour_ms,
-            gossip_period_ms: hour_ms,
-            announce_period_ms: 2 * hour_ms,
-            fanout: 2,
-        };
-        Self {
-            nodes: rng.between(4, 6),
-            spares: 0,
-            quorums: (3, 2, 2),
-            durability: Durability::Sync,
-            weak_percent: 0,
-            sloppy_percent: 0,
-            // Always enable node crashes, to test lost hints: a crashed coordinator loses the hints that it has not
-            // stored yet.
-            faults: faults.with(Fault::Kill),
-            every_us: 240 * hour_us,
-            lasting_us: 24 * hour_us,
-            workload: Workload::Tombstones,
-            delete_once: false,
-            neighbour: false,
-            lists: false,
-            watched: false,
-            keys: 12,
-            clients: 3,
-            operations: 500,
-            think_us: 11 * hour_us,
-            load_us: 42 * 24 * hour_us,
-            lag_us: 2_000 * MS,
-            behind_us: 0,
-            epoch_us: 6 * hour_us,
-            idle_us: hour_us,
-            away_us: 30 * 24 * hour_us,
-            limits: Limits {
-                sync_period_ms: 24 * hour_ms,
-                scrub_period_ms: 240 * hour_ms,
-                move_retry_ms: hour_ms / 6,
-                hint_retry_ms: hour_ms / 6,
-                ..usual_limits()
-            },
-            gossip,
-            ..Self::draw(seed)
-        }
-        .normalize()
     }
 
     /// Returns the plan with fewer nodes, requests or faults.

@@ -61,7 +61,7 @@ impl World {
         self.report.good += good;
         self.report.bad += answers.len() as u64 - good;
         if let Some(client) = pending.client {
-            let pause = self.clients.pause(&self.sim.plan);
+            let pause = self.clients.pause(&self.sim);
             self.schedule(pause, Event::Client(client));
         }
     }

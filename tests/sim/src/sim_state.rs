@@ -1,5 +1,6 @@
 //! The state of a run that invariants can inspect.
 
+use crate::endings::ClockErrors;
 use crate::history::History;
 use crate::log::Log;
 use crate::machine::Machine;
@@ -52,10 +53,11 @@ pub struct SimState {
     pub w_min: u8,
     /// The total idle time that the simulator jumped over, which `now_us` includes.
     pub skipped_us: u64,
-    /// For each key, the timestamp of its latest purged tombstone. Keys are given as indexes into `keys`.
+    /// The latest timestamp in any purged record, by index into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
     /// The goal of tombstone GC at the end of the run: GC must reach this epoch in every partition.
     pub gc_goal: Option<Epoch>,
+    pub clock_errors: ClockErrors,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
     /// When the run's final check began, which reads every key through every node; `u64::MAX` until then.

@@ -6,10 +6,10 @@ use crate::plan::{MS, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::world::{Event, Timed, World};
-use mks_logic::cluster::{Entry, Watermark};
-use mks_logic::index::metadata::RecordMeta;
-use mks_logic::index::tombstones::{self, tombstone};
+use mks_logic::cluster::{Entry, PurgeRule};
+use mks_logic::index::tombstones;
 use mks_logic::model::id::{NodeId, PartitionId};
+use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::node::Node;
 use mks_logic::port::Durability;
@@ -92,7 +92,7 @@ impl World {
         let mutation = self.sim.plan.mutation;
         let outcome = match (mutation, &job.work) {
             (Some(Mutation::DrainedWithHints), GcWork::Drain { .. }) => GcOutcome::Drained { least: None },
-            (Some(Mutation::EpochAlone), GcWork::Purge(purge)) => self.purge_by_epoch(id, purge),
+            (Some(mutation), GcWork::Purge(purge)) => self.purge_mutated(id, purge.clone(), mutation),
             (_, work) => self.gc_work(id, work),
         };
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
@@ -102,26 +102,36 @@ impl World {
     /// without waiting for the replicas to agree.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
-        if self.sim.plan.mutation != Some(Mutation::PurgeEarly) || self.machine(id).purged_early >= watermark.epoch {
+        let applies = self.sim.plan.mutation == Some(Mutation::PurgeEarly) && self.sim.plan.last_write_wins();
+        if !applies || self.machine(id).purged_early >= watermark.epoch {
             return;
         }
         self.machine(id).purged_early = watermark.epoch;
         for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
-            let (keyspaces, after) = (vec![KEYSPACE], bytes::Bytes::new());
-            self.gc_work(id, &GcWork::Purge(Purge { partition, watermark, keyspaces, whole: true, after }));
+            let (rules, after) = ([(KEYSPACE, PurgeRule::Latest)].into(), bytes::Bytes::new());
+            let purge = Purge { partition, watermark, horizon: None, rules, whole: true, after };
+            self.gc_work(id, &GcWork::Purge(purge));
         }
     }
 
-    /// Injects the bug [`Mutation::EpochAlone`]: selects the tombstones to purge by their epoch alone, and ignores
-    /// their timestamps.
-    fn purge_by_epoch(&mut self, id: NodeId, purge: &Purge) -> GcOutcome {
-        let blind = Purge { watermark: Watermark { clock: Hlc(u64::MAX), ..purge.watermark }, ..purge.clone() };
-        let outcome = self.gc_work(id, &GcWork::Purge(blind));
-        // The bug `EpochAlone` must only change which tombstones are purged. The purge ran with a falsified GC
-        // watermark, so store the correct watermark afterwards.
-        let mark = vec![tombstones::mark(purge.partition, purge.watermark)];
-        if matches!(outcome, GcOutcome::Purged { next: None, .. }) {
-            let _ = self.machine(id).ports().store.apply(mark, Durability::Os);
+    /// Runs a purge with the deliberate bugs that change which records it removes.
+    fn purge_mutated(&mut self, id: NodeId, mut purge: Purge, mutation: Mutation) -> GcOutcome {
+        let (partition, watermark) = (purge.partition, purge.watermark);
+        let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
+        match (mutation, &mut purge.horizon) {
+            (Mutation::EpochAlone, _) => purge.watermark.clock = Hlc(u64::MAX),
+            (Mutation::ExpiryByOwnClock, Some(horizon)) => horizon.expired_ms = wall_ms,
+            (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
+            _ => {}
+        }
+        // Let the purge report its dots to a temporary allocator, so that the node's own allocator misses them.
+        let own_dots = (mutation == Mutation::PurgedDotsForgotten).then(|| std::mem::take(&mut self.machine(id).dots));
+        let is_wrong = purge.watermark != watermark;
+        let outcome = self.gc_work(id, &GcWork::Purge(purge));
+        own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
+        // The bug only affects which records are purged. So store the correct watermark as the progress of the purge.
+        if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
+            let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
         }
         outcome
     }
@@ -164,26 +174,21 @@ impl World {
         }
     }
 
+    /// Runs a job of tombstone GC, and passes each record that the job has purged to the invariants.
     fn gc_work(&mut self, id: NodeId, work: &GcWork) -> GcOutcome {
         let purged = if let GcWork::Purge(purge) = work { Some(purge.partition) } else { None };
-        let timestamps = |world: &Self| -> Vec<Option<Hlc>> {
-            let deleted_at = |key: &mks_logic::model::id::Key| {
-                purged.filter(|partition| key.place(PARTITION_BITS).partition == *partition)?;
-                let record = world.sim.machine(id).disk.record(&key.engine_key(PARTITION_BITS));
-                tombstone(&RecordMeta::of(&record).rows).map(|row| row.written)
-            };
-            world.sim.keys.iter().map(deleted_at).collect()
-        };
-        let before = timestamps(self);
+        let record =
+            |sim: &SimState, key: usize| sim.machine(id).disk.record(&sim.keys[key].engine_key(PARTITION_BITS));
+        let is_within = |key: &usize| Some(self.sim.keys[*key].place(PARTITION_BITS).partition) == purged;
+        let keys = (0..self.sim.keys.len()).filter(is_within);
+        let before: Vec<(usize, Record)> = keys.map(|key| (key, record(&self.sim, key))).collect();
         let outcome = purge::work(self.machine(id).ports(), work);
-        let after = timestamps(self);
-        for (key, (before, after)) in before.into_iter().zip(after).enumerate() {
-            if let (Some(timestamp), None) = (before, after) {
-                self.note(|| format!("{id} purges key {key}, deleted at {timestamp:?}"));
-                let known = self.sim.purged.entry(key).or_default();
-                *known = timestamp.max(*known);
-                self.check(|invariant, sim| invariant.purged(sim, id, key, timestamp));
-            }
+        for (key, before) in before {
+            let Some(timestamp) = before.latest().filter(|_| record(&self.sim, key).is_empty()) else { continue };
+            self.note(|| format!("{id} purges key {key}: {before:?}"));
+            let known = self.sim.purged.entry(key).or_default();
+            *known = timestamp.max(*known);
+            self.check(|invariant, sim| invariant.purged(sim, id, key, &before));
         }
         outcome
     }

@@ -1,6 +1,7 @@
 //! The discrete-event loop: runs events in time order, passes inputs to nodes, and executes their effects.
 
 use crate::clients::Clients;
+use crate::endings::ClockErrors;
 use crate::fault::Fault;
 use crate::history::{History, Observed};
 use crate::inject::FaultEnd;
@@ -200,6 +201,7 @@ impl World {
             skipped_us: 0,
             purged: BTreeMap::new(),
             gc_goal: None,
+            clock_errors: ClockErrors::default(),
             healed_us: u64::MAX,
             final_reads_us: u64::MAX,
             plan,
@@ -452,6 +454,7 @@ impl World {
         let now = machine.now(now_us);
         let Some(node) = &mut machine.node else { return };
         self.report.steps += 1;
+        self.sim.clock_errors.note(now.wall_ms, now_us);
         self.trace.line(now_us, || format!("{id} <- {input:?}"));
         let mut effects = std::mem::take(&mut self.effects);
         node.step(now, input, &machine.plugins, &mut effects);

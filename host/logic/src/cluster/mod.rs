@@ -51,7 +51,7 @@ pub use level::{
 };
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
-pub use parts::{Addresses, Copies, Keyspace, Member, MemberState};
+pub use parts::{Addresses, Copies, Keyspace, Member, MemberState, PurgeRule};
 pub use plan::{Load, Plan};
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
 pub use refusal::Refusal;

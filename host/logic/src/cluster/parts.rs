@@ -129,6 +129,20 @@ pub struct Keyspace {
     pub role: Role,
 }
 
+/// Which records of a keyspace tombstone GC may purge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PurgeRule {
+    /// Last write wins: a record whose latest version is a tombstone or has expired.
+    Latest,
+    /// Causal keyspaces: a record whose versions are all deleted or have expired.
+    Causal,
+    /// A record that has only tombstones, if this resolver lets every later write win over a tombstone. See
+    /// [`crate::replica::purge::yields_to_later_writes`].
+    IfResolverYields(ResolverHash),
+    /// No record. A resolver that merges values at write may let a tombstone decide about any later write.
+    Never,
+}
+
 impl Keyspace {
     /// The rules by which versions of a key supersede one another.
     #[must_use]
@@ -161,6 +175,16 @@ impl Keyspace {
     #[must_use]
     pub fn is_last_write_wins(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
+    }
+
+    #[must_use]
+    pub fn purge_rule(&self) -> PurgeRule {
+        match self.role {
+            _ if self.causal => PurgeRule::Causal,
+            _ if self.is_last_write_wins() => PurgeRule::Latest,
+            Role::Resolver => PurgeRule::IfResolverYields(self.policy().resolver),
+            Role::DataType | Role::ReadMerger | Role::WriteMerger => PurgeRule::Never,
+        }
     }
 
     /// Checks that the definition is consistent, and fits a ring with `width` owners per partition.

@@ -15,6 +15,7 @@
 use crate::cluster::{Owners, RingDigest};
 use crate::coordinator::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
 use crate::coordinator::retry::WriteIdentity;
+use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId};
@@ -139,6 +140,8 @@ pub struct WriteOp {
     /// ring for the same epoch.
     pub ring_digest: RingDigest,
     stage: Stage,
+    /// The number of dots that were skipped when the dot of this write was allocated.
+    skipped: u64,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
@@ -195,6 +198,7 @@ impl WriteOp {
             stage: Stage::first(&version),
             began: version.epoch,
             is_operation: false,
+            skipped: 0,
             version,
             superseded,
             apply: None,
@@ -249,6 +253,12 @@ impl WriteOp {
         self.version = version;
     }
 
+    /// Makes the write supersede the dots that were skipped when its own dot was allocated ([`Allocated::skipped`]).
+    pub fn supersede_skipped(&mut self, skipped: u64) {
+        self.skipped = skipped;
+        self.superseded.add_preceding(self.version.dot, skipped);
+    }
+
     /// Records that the coordinator has queued the local write that allocates the dot.
     pub fn start_allocating_dot(&mut self) {
         self.stage = Stage::AllocatingDot;
@@ -291,7 +301,8 @@ impl WriteOp {
     /// applied data type operation, returns the dot of the original attempt.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
-        let identity = WriteIdentity { ordered: self.is_ordered(), ..WriteIdentity::of(&self.version) };
+        let identity =
+            WriteIdentity { ordered: self.is_ordered(), skipped: self.skipped, ..WriteIdentity::of(&self.version) };
         match self.apply {
             Some(Apply { action: ApplyAction::Rewrite(dot), .. }) if self.lacks_dot() => {
                 WriteIdentity { dot, ..identity }
@@ -403,8 +414,9 @@ impl WriteOp {
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
             WriteOutcome::Stored => self.tally.ack(i),
-            WriteOutcome::DotAllocated { counter } => {
+            WriteOutcome::DotAllocated(Allocated { counter, skipped }) => {
                 (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
+                self.supersede_skipped(*skipped);
                 self.tally.ack(i);
             }
             WriteOutcome::Applied { version, superseded, reply } => {
@@ -475,7 +487,7 @@ impl WriteOp {
                 }
                 self.tally.set_spare(self.fallbacks.iter().filter(|s| s.answer.is_none()).count());
             }
-            WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } => {}
+            WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
             WriteOutcome::DedupAnswer(_) | WriteOutcome::NotApplied(_) => {}
         }
         self.next()

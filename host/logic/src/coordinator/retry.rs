@@ -32,6 +32,8 @@ pub struct WriteIdentity {
     pub expires_ms: u64,
     /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
+    /// The number of dots directly below `dot` that the write supersedes.
+    pub skipped: u64,
 }
 
 impl WriteIdentity {
@@ -39,7 +41,7 @@ impl WriteIdentity {
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
-        Self { dot, written, epoch, expires_ms, ordered: false }
+        Self { dot, written, epoch, expires_ms, ordered: false, skipped: 0 }
     }
 }
 
@@ -209,7 +211,7 @@ mod tests {
 
     fn identity(counter: u64) -> WriteIdentity {
         let (dot, written) = (Dot { counter, ..Dot::default() }, Hlc(counter));
-        WriteIdentity { dot, written, epoch: Epoch(1), expires_ms: 0, ordered: false }
+        WriteIdentity { dot, written, epoch: Epoch(1), expires_ms: 0, ordered: false, skipped: 0 }
     }
 
     #[test]

@@ -9,7 +9,12 @@
 //!
 //! So the first counter of a key after a boot, or after a data loss, is this node's clock. The clock advances at least
 //! as fast as the counters, so it is above all earlier dots. Each such gap adds one span to the context.
+//!
+//! A purge also removes the latest dots of a key, and a client's old context may then bring earlier dots back. So a
+//! counter that is below a purged one continues at the clock too. The skipped counters belong to no living version. The
+//! write supersedes them, so the context gets no gap.
 
+use crate::model::context::Context;
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,6 +27,16 @@ pub struct DotAllocator {
     /// A new dot may continue from a record's stored counter only if that counter is at least this value. A lower
     /// counter may predate a data loss, so incrementing it could reuse a dot.
     trusted_from: AtomicU64,
+    /// The highest dot counter of all purged records.
+    purged: AtomicU64,
+}
+
+/// The counter of a new dot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Allocated {
+    pub counter: u64,
+    /// The number of counters directly below `counter` that the write must supersede.
+    pub skipped: u64,
 }
 
 impl DotAllocator {
@@ -29,6 +44,12 @@ impl DotAllocator {
     /// Call this after records were lost, dropped or restored from other owners, and before the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
+    }
+
+    /// Notes that a record with this causal context is being purged.
+    pub fn mark_purged(&self, context: &Context) {
+        let highest = context.spans().iter().map(|span| span.last).max();
+        self.purged.fetch_max(highest.unwrap_or(0), Ordering::AcqRel);
     }
 
     /// Returns the counter of a record's next dot.
@@ -39,17 +60,19 @@ impl DotAllocator {
     /// Returns `None` if `highest` is not below `clock`. Counters never run ahead of the clock, so this node cannot
     /// have allocated such a dot.
     #[must_use]
-    pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<u64> {
+    pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<Allocated> {
         let mut from = self.trusted_from.load(Ordering::Acquire);
         if from == LOST {
             self.trusted_from.store(clock, Ordering::Release);
             from = clock;
         }
-        match highest {
-            Some(highest) if highest >= clock => None,
-            Some(highest) if highest >= from => Some(highest + 1),
-            Some(_) | None => Some(clock),
-        }
+        let (counter, skipped) = match highest {
+            Some(highest) if highest >= clock => return None,
+            Some(highest) if highest >= from.max(self.purged.load(Ordering::Acquire)) => (highest + 1, 0),
+            Some(highest) if highest >= from => (clock, clock - highest - 1),
+            Some(_) | None => (clock, 0),
+        };
+        Some(Allocated { counter, skipped })
     }
 
     /// Returns the actor id under which this node updates CRDT states. Call it after [`Self::next`].
@@ -72,6 +95,12 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
+    impl DotAllocator {
+        fn counter(&self, highest: Option<u64>, clock: u64) -> Option<u64> {
+            self.next(highest, clock).map(|allocated| allocated.counter)
+        }
+    }
+
     proptest! {
         /// Records are lost at random and restored without their latest dots.
         #[test]
@@ -89,7 +118,7 @@ mod tests {
                     known = allocated[..upto].iter().copied().max();
                     continue;
                 }
-                let counter = dots.next(known, clock).unwrap();
+                let counter = dots.counter(known, clock).unwrap();
                 allocated.push(counter);
                 known = known.max(Some(counter));
             }
@@ -101,26 +130,35 @@ mod tests {
     #[test]
     fn dots_of_one_key_have_no_gaps_until_data_is_lost() {
         let dots = DotAllocator::default();
-        assert_eq!(dots.next(None, 1_000), Some(1_000));
-        assert_eq!(dots.next(Some(1_000), 2_000), Some(1_001));
+        assert_eq!(dots.counter(None, 1_000), Some(1_000));
+        assert_eq!(dots.counter(Some(1_000), 2_000), Some(1_001));
         dots.mark_lost();
-        assert_eq!(dots.next(Some(1_000), 3_000), Some(3_000), "the record lost the allocated dot 1,001");
-        assert_eq!(dots.next(Some(3_000), 4_000), Some(3_001));
-        assert_eq!(dots.next(Some(1_001), 4_001), Some(4_001), "a record not written since the loss");
+        assert_eq!(dots.counter(Some(1_000), 3_000), Some(3_000), "the record lost the allocated dot 1,001");
+        assert_eq!(dots.counter(Some(3_000), 4_000), Some(3_001));
+        assert_eq!(dots.counter(Some(1_001), 4_001), Some(4_001), "a record not written since the loss");
     }
 
     #[test]
     fn the_actor_id_changes_after_a_data_loss() {
         let (dots, me) = (DotAllocator::default(), Incarnation(7));
-        assert_eq!((dots.next(None, 1_000), dots.actor(me)), (Some(1_000), me));
+        assert_eq!((dots.counter(None, 1_000), dots.actor(me)), (Some(1_000), me));
         dots.mark_lost();
-        assert_eq!((dots.next(Some(1_000), 3_000), dots.actor(me)), (Some(3_000), Incarnation(3_000)));
-        assert_eq!((dots.next(Some(3_000), 4_000), dots.actor(me)), (Some(3_001), Incarnation(3_000)));
+        assert_eq!((dots.counter(Some(1_000), 3_000), dots.actor(me)), (Some(3_000), Incarnation(3_000)));
+        assert_eq!((dots.counter(Some(3_000), 4_000), dots.actor(me)), (Some(3_001), Incarnation(3_000)));
     }
 
     #[test]
     fn a_counter_at_or_above_the_clock_is_rejected() {
-        assert_eq!(DotAllocator::default().next(Some(u64::MAX), 10), None);
-        assert_eq!(DotAllocator::default().next(Some(10), 10), None);
+        assert_eq!(DotAllocator::default().counter(Some(u64::MAX), 10), None);
+        assert_eq!(DotAllocator::default().counter(Some(10), 10), None);
+    }
+
+    #[test]
+    fn an_old_context_does_not_make_a_purged_dot_be_allocated_again() {
+        let dots = DotAllocator::default();
+        let purged = crate::model::id::Dot { counter: 1_005, ..Default::default() };
+        dots.mark_purged(&[purged].into_iter().collect());
+        assert_eq!(dots.next(Some(1_002), 2_000), Some(Allocated { counter: 2_000, skipped: 997 }));
+        assert_eq!(dots.next(Some(2_000), 3_000), Some(Allocated { counter: 2_001, skipped: 0 }));
     }
 }

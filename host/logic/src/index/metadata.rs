@@ -9,6 +9,7 @@ pub use table::{Fingerprint, META_BYTES, MetaTable};
 
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch};
+use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -59,6 +60,15 @@ pub struct RecordMeta {
     pub superseded: Context,
     /// The hash of the whole record, as [`Record::digest`] returns it.
     pub digest: u64,
+    /// The time under which the expiry index lists the record, as [`expires_s`] returns it.
+    pub expires_s: u32,
+}
+
+/// The Unix time in seconds at which all values of a record that have a lifetime have expired. Zero if no value has one.
+#[must_use]
+pub fn expires_s(record: &Record) -> u32 {
+    let latest_ms = lineage::alive(record.versions(), 0).map(|version| version.expires_ms).max().unwrap_or(0);
+    u32::try_from(latest_ms.div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
 impl RecordMeta {
@@ -67,6 +77,6 @@ impl RecordMeta {
         let superseded = record.superseded();
         let hash = if superseded.is_empty() { 0 } else { xxh3_64(&superseded.to_bytes()) };
         let rows = record.versions().iter().map(|version| Row { superseded: hash, ..Row::of(version) }).collect();
-        Self { rows, superseded: superseded.clone(), digest: record.digest() }
+        Self { rows, superseded: superseded.clone(), digest: record.digest(), expires_s: expires_s(record) }
     }
 }

@@ -1,7 +1,10 @@
-//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones and receipts.
+//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones, expiry
+//! times and receipts.
 
 pub mod metadata;
 pub mod dots;
 pub mod digest;
 pub mod tombstones;
+pub mod expiry;
+pub mod purgeable;
 pub mod receipt;

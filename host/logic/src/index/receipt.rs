@@ -11,8 +11,9 @@
 //! own write among the ancestors of a version.
 //!
 //! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans the keys after its first
-//! receipt, and removes expired receipts. Ids are hashes, so these scans reach all receipts without a timer. A receipt
-//! that seems far too old, or is from the future, was stored before the clock was set. Its lifetime restarts.
+//! receipt, and removes expired receipts. Ids are hashes, so these scans reach all receipts. Tombstone GC also scans
+//! them, for nodes that get no further operations. A receipt that seems far too old, or is from the future, was stored
+//! before the clock was set. Its lifetime restarts.
 
 use crate::model::context::{get_varint, put_varint};
 use crate::model::id::{Dot, Incarnation, Key, NodeId};
@@ -103,9 +104,27 @@ pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreEr
 pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
-    let (mut budget, mut changes) = (SCAN_FACTOR * (receipts.len() + 1), Vec::new());
-    // Ignore a failure of this scan for expired deduplication receipts. A later commit scans again and removes them.
-    let _ = store.scan(Table::Digests, &first.id.engine_key(), Some(&[RECEIPTS + 1]), &mut |key, value| {
+    let mut changes = Vec::new();
+    // A read error is harmless, because a later scan removes the expired receipts.
+    let _ = expire(store, &first.id.engine_key(), SCAN_FACTOR * (receipts.len() + 1), now_ms, &mut changes);
+    changes.extend(receipts.iter().map(Receipt::change));
+    changes
+}
+
+/// Checks up to `count` receipts from the key `from` on, and appends the changes that remove the expired ones. Returns
+/// the key of the last checked receipt if more may follow.
+///
+/// # Errors
+/// When the store can't read.
+pub fn expire(
+    store: &dyn Store,
+    from: &[u8],
+    mut count: usize,
+    now_ms: u64,
+    changes: &mut Vec<Change>,
+) -> Result<Option<Bytes>, StoreError> {
+    let mut last = None;
+    store.scan(Table::Digests, from.max(&[RECEIPTS]), Some(&[RECEIPTS + 1]), &mut |key, value| {
         match Receipt::decode(key, value) {
             Some(old) if old.written.ms().abs_diff(now_ms) <= KEPT_MS => {}
             Some(old) if old.written.ms() > now_ms || old.written.ms() + IMPLAUSIBLE_MS < now_ms => {
@@ -113,11 +132,11 @@ pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
             }
             _ => changes.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) }),
         }
-        budget -= 1;
-        if budget == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
-    changes.extend(receipts.iter().map(Receipt::change));
-    changes
+        count -= 1;
+        last = (count == 0).then(|| Bytes::copy_from_slice(key));
+        if count == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    Ok(last)
 }
 
 #[cfg(test)]

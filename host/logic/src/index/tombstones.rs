@@ -12,7 +12,6 @@
 //! outlive the tombstone, so a reader of the index must check the record.
 
 use crate::cluster::Watermark;
-use crate::index::metadata::Row;
 use crate::model::id::{Epoch, PartitionId};
 use crate::model::time::Hlc;
 use crate::port::{Change, Table};
@@ -25,13 +24,6 @@ const ENTRIES: u8 = 5;
 
 /// The key range of the entries that record how far each partition's tombstones are purged. The end is exclusive.
 pub const MARKS_SPAN: (&[u8], &[u8]) = (&[MARKS], &[ENTRIES]);
-
-/// Returns the latest version of a record if it is a tombstone. Under last-write-wins, the other versions are
-/// irrelevant.
-#[must_use]
-pub fn tombstone(rows: &[Row]) -> Option<&Row> {
-    rows.iter().max_by_key(|row| (row.written, row.tombstone)).filter(|latest| latest.tombstone)
-}
 
 fn key(kind: u8, partition: PartitionId) -> Vec<u8> {
     let mut key = Vec::with_capacity(64);
@@ -64,13 +56,6 @@ pub fn read_entry_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
 #[must_use]
 pub fn entries_span(partition: PartitionId, upto: Epoch) -> (Bytes, Bytes) {
     (entry_key(partition, Epoch(0), &[]), entry_key(partition, Epoch(upto.0.saturating_add(1)), &[]))
-}
-
-/// Returns the store change that adds a tombstone to the tombstone index. The caller must commit this change in the
-/// same batch as the tombstone.
-#[must_use]
-pub fn index_entry(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Change {
-    Change::Put { table: Table::Digests, key: entry_key(partition, epoch, engine_key), value: Bytes::new() }
 }
 
 /// Returns the store change which records that the partition's tombstones are purged up to the watermark `mark`.

@@ -113,6 +113,14 @@ impl Context {
         }
     }
 
+    /// Adds the `count` dots of the same actor that directly precede `dot`.
+    pub fn add_preceding(&mut self, dot: Dot, count: u64) {
+        if count > 0 {
+            let span = Span { first: dot.counter - count, last: dot.counter - 1, ..Span::from(dot) };
+            self.unite(&Self { spans: alloc::vec![span] });
+        }
+    }
+
     /// Adds all dots of `other`. Returns whether the context changed.
     pub fn unite(&mut self, other: &Self) -> bool {
         if self.includes(other) {

@@ -161,6 +161,12 @@ impl Record {
         self.versions.iter().map(|v| v.written).max()
     }
 
+    /// The version that wins under last-write-wins.
+    #[must_use]
+    pub fn last_write(&self) -> Option<&Version> {
+        self.versions.iter().max_by_key(|version| version.timestamp())
+    }
+
     /// Adds a version as a sibling. If the record already has its dot, the version with the later timestamp stays. A
     /// coordinator may give a write a new timestamp and keep the dot.
     pub fn insert(&mut self, version: Version) {

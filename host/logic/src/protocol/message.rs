@@ -1,6 +1,7 @@
 //! The messages that nodes exchange to read, write and repair data. The server encodes and sends them.
 
 use crate::cluster::RingDigest;
+use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
@@ -161,10 +162,7 @@ pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
     /// The local store has stored the version and allocated its dot. Peers never send this outcome.
-    DotAllocated {
-        /// The counter in the dot that the new version received.
-        counter: u64,
-    },
+    DotAllocated(Allocated),
     /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
         /// The new version, with its allocated dot. Its value is the data type's state, unless the write was a delete.
@@ -198,7 +196,7 @@ impl WriteOutcome {
     /// Whether the owner has stored the write.
     #[must_use]
     pub const fn is_stored(&self) -> bool {
-        matches!(self, Self::Stored | Self::DotAllocated { .. } | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
+        matches!(self, Self::Stored | Self::DotAllocated(_) | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }
 

@@ -18,10 +18,10 @@ use crate::cluster::Shadows;
 use crate::index::digest::{self, Delta};
 use crate::index::dots::DotAllocator;
 use crate::index::metadata::{RecordMeta, Row};
+use crate::index::purgeable::PurgeEntries;
 use crate::index::receipt::{self, Receipt};
-use crate::index::tombstones;
 use crate::model::context::Context;
-use crate::model::id::{Dot, Key, KeyspaceId, Place};
+use crate::model::id::{Dot, Key, KeyspaceId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -63,6 +63,8 @@ struct Slot {
     first: usize,
     /// The stored versions before the merge, ordered by dot.
     before: Vec<Row>,
+    /// The time under which the expiry index lists the stored record, or zero.
+    expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
     superseded: Context,
@@ -132,7 +134,7 @@ pub fn merge_writes_shadowed(
             trials.extend(tried);
         }
         // A single fsync makes all the retried writes durable.
-        commit_as(ports.store, durability, Batch::new(), &mut outcomes);
+        commit_as(ports.store, (durability, false), Batch::new(), &mut outcomes);
     }
     (outcomes, stats, trials)
 }
@@ -157,6 +159,7 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     let mut metas = Vec::new();
     let mut deltas = Vec::new();
     let mut receipts = Vec::new();
+    let mut garbage = 0;
     for (key, slot) in &mut slots {
         let record = slot.record(ports, key);
         if record.is_ok() {
@@ -169,7 +172,8 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
                 batch.push(Change::Put { table: Table::Records, key: Bytes::copy_from_slice(key), value });
                 stats.written += 1;
                 let meta = slot.meta(key, &record, &mut deltas);
-                batch.extend(slot.index_entry(key, &meta));
+                slot.index(key, &record, &mut batch);
+                garbage += slot.deleted_bytes(&record);
                 metas.push((key, meta));
             }
             Err(refused) => {
@@ -185,6 +189,8 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     ports.digests.finish(committed);
     if !committed {
         stats.written = 0;
+    } else if garbage > 0 {
+        ports.store.note_garbage(garbage);
     }
     for (key, meta) in metas {
         // A failed commit may or may not have changed the record. So evict the record's cached metadata, which forces
@@ -199,16 +205,23 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
 fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
     let held = |outcomes: &[WriteOutcome], i: usize| outcomes[i].is_stored();
     let durability = (0..jobs.len()).filter(|&i| held(outcomes, i)).map(|i| jobs[i].durability).max();
-    commit_as(store, durability.unwrap_or(Durability::Os), batch, outcomes)
+    let only_deletes = jobs.iter().all(WriteJob::is_delete);
+    commit_as(store, (durability.unwrap_or(Durability::Os), only_deletes), batch, outcomes)
 }
 
-fn commit_as(store: &dyn Store, durability: Durability, batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
+fn commit_as(
+    store: &dyn Store,
+    (durability, only_deletes): (Durability, bool),
+    batch: Batch,
+    outcomes: &mut [WriteOutcome],
+) -> bool {
     // Sync even an empty batch if a write requests an fsync. A superseded or duplicate write changes nothing, but its
     // acknowledgement still promises a durable record. The stored record may not have been synced yet.
     if batch.is_empty() && durability == Durability::Os {
         return true;
     }
-    let Err(error) = store.apply(batch, durability) else { return true };
+    let done = if only_deletes { store.apply_deletes(batch, durability) } else { store.apply(batch, durability) };
+    let Err(error) = done else { return true };
     let refused = refusal(&error);
     for outcome in outcomes.iter_mut().filter(|o| o.is_stored()) {
         *outcome = WriteOutcome::Refused(refused);
@@ -238,7 +251,7 @@ impl Slot {
             failed = Some(Refused::UnknownKeyspace);
         }
         let candidates = meta.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
-        let RecordMeta { rows: before, superseded, .. } = meta;
+        let RecordMeta { rows: before, superseded, expires_s, .. } = meta;
         let (policy, keyspace, jobs) = (job.policy, job.key.keyspace, Vec::new());
         let (superseded_grew, changed, from_client, stored, receipts) = (false, false, false, None, Vec::new());
         Self {
@@ -246,6 +259,7 @@ impl Slot {
             keyspace,
             first,
             before,
+            expires_s,
             candidates,
             superseded,
             superseded_grew,
@@ -295,11 +309,13 @@ impl Slot {
             return WriteOutcome::StaleTimestamp { latest };
         }
         let mut version = job.version.clone();
+        let mut outcome = WriteOutcome::Stored;
         if let Some(clock) = job.allocate_dot {
-            let Some(counter) = dots.next(self.highest(job), clock) else {
+            let Some(allocated) = dots.next(self.highest(job), clock) else {
                 return WriteOutcome::Refused(Refused::Damaged);
             };
-            version.dot.counter = counter;
+            (version.dot.counter, outcome) = (allocated.counter, WriteOutcome::DotAllocated(allocated));
+            self.superseded.add_preceding(version.dot, allocated.skipped);
         }
         let dot = version.dot;
         self.supersede(&job.superseded);
@@ -308,11 +324,7 @@ impl Slot {
         }
         self.jobs.push(i);
         self.from_client |= job.fresh;
-        if job.allocate_dot.is_some() {
-            WriteOutcome::DotAllocated { counter: dot.counter }
-        } else {
-            WriteOutcome::Stored
-        }
+        outcome
     }
 
     /// Returns the highest dot counter that the writing node has used in its current incarnation. Searches both the
@@ -417,11 +429,18 @@ impl Slot {
         meta
     }
 
-    /// Builds the record's entry in the tombstone index, if the record's latest version is a tombstone. Records of
-    /// causal keyspaces get no entry, because their tombstones are never purged.
-    fn index_entry(&self, key: &[u8], meta: &RecordMeta) -> Option<Change> {
-        let tombstone = tombstones::tombstone(&meta.rows).filter(|_| !self.policy.causal)?;
-        Place::of_engine_key(key).map(|place| tombstones::index_entry(place.partition, tombstone.epoch, key))
+    /// Appends the changes that make the tombstone index and the expiry index list the new record.
+    fn index(&self, key: &[u8], record: &Record, batch: &mut Batch) {
+        let entries = PurgeEntries::of(record);
+        if entries.expires_s != self.expires_s {
+            batch.extend(PurgeEntries { deleted: None, expires_s: self.expires_s }.deletes(key));
+        }
+        batch.extend(entries.puts(key));
+    }
+
+    /// The size of the stored values that the new record deletes. An overwritten value does not count.
+    fn deleted_bytes(&self, record: &Record) -> u64 {
+        if record.is_absent(0) { self.before.iter().map(|row| u64::from(row.size)).sum() } else { 0 }
     }
 }
 

@@ -5,7 +5,8 @@
 
 use crate::index::digest::{self, Delta};
 use crate::index::metadata::RecordMeta;
-use crate::index::tombstones;
+use crate::index::purgeable::PurgeEntries;
+use crate::index::{expiry, tombstones};
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, NodeId, PartitionId, Place};
 use crate::model::record::Record;
 use crate::port::{Change, Durability, StoreError, Table};
@@ -171,7 +172,7 @@ fn drop_part(
     let (start, end) = partition.engine_keys();
     let start = if after.is_empty() { start } else { [after, &[0][..]].concat().into() };
     let (mut batch, mut deltas, mut records, mut last) = (Vec::new(), Vec::new(), 0, after.clone());
-    let (mut seen, mut bytes, mut more) = (0, 0, false);
+    let (mut seen, mut bytes, mut garbage, mut more) = (0, 0, 0, false);
     ports.store.scan(Table::Records, &start, Some(&end), &mut |key, value| {
         (seen, bytes) = (seen + 1, bytes + value.len());
         last = Bytes::copy_from_slice(key);
@@ -184,10 +185,8 @@ fn drop_part(
             }
             records += 1;
             batch.push(Change::Delete { table: Table::Records, key: last.clone() });
-            if let Some(tombstone) = tombstones::tombstone(&rows).filter(|_| only.is_none()) {
-                let key = tombstones::entry_key(partition, tombstone.epoch, key);
-                batch.push(Change::Delete { table: Table::Digests, key });
-            }
+            batch.extend(PurgeEntries::of(&record).deletes(key));
+            garbage += (key.len() + value.len()) as u64;
         }
         more = seen == DROP_RECORDS_MAX || bytes >= PART_BYTES_MAX;
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -197,6 +196,7 @@ fn drop_part(
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
+    ports.store.note_garbage(garbage);
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
@@ -212,15 +212,18 @@ fn drop_part(
     })
 }
 
-/// Deletes a batch of a partition's remaining tombstone index entries; a key may have several. Returns true if more may
-/// remain.
+/// Deletes a batch of a partition's remaining entries in the tombstone index and the expiry index. A key may have had
+/// several entries. Returns true if more may remain.
 fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
-    let (mut batch, (start, end)) = (Vec::new(), tombstones::entries_span(partition, Epoch(u64::MAX - 1)));
-    ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
-        batch.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
-        if batch.len() == DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    let more = batch.len() == DROP_RECORDS_MAX;
+    let mut batch = Vec::new();
+    let spans = [tombstones::entries_span(partition, Epoch(u64::MAX - 1)), expiry::entries_span(partition, u64::MAX)];
+    for (start, end) in spans {
+        ports.store.scan(Table::Digests, &start, Some(&end), &mut |key, _| {
+            batch.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });
+            if batch.len() >= DROP_RECORDS_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+    }
+    let more = batch.len() >= DROP_RECORDS_MAX;
     // No fsync is needed. If a power cut brings a tombstone index entry back, the purge checks the record and finds the
     // entry obsolete.
     ports.store.apply(batch, Durability::Os)?;

@@ -19,7 +19,7 @@ mod tests;
 
 use crate::index::digest::{self, Contributions, Delta};
 use crate::index::metadata::RecordMeta;
-use crate::index::tombstones;
+use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Change, Durability, Store, StoreError, Table};
@@ -245,10 +245,7 @@ fn restore(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreErro
     } else {
         Change::Put { table: Table::Records, key: engine_key.clone(), value: record.encode() }
     });
-    // Add a restored tombstone to the tombstone index, even if the keyspace never purges tombstones. A needless index
-    // entry is harmless.
-    let indexed = tombstones::tombstone(&meta.rows).zip(Place::of_engine_key(&engine_key));
-    batch.extend(indexed.map(|(row, place)| tombstones::index_entry(place.partition, row.epoch, &engine_key)));
+    batch.extend(PurgeEntries::of(record).puts(&engine_key));
     batch.extend(ports.digests.stage(deltas));
     ports.dots.mark_lost();
     let done = ports.store.apply(batch, Durability::Sync);

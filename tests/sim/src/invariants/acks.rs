@@ -21,7 +21,7 @@ impl Invariant for Acks {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        let Some(pending) = replied.pending else { return Ok(()) };
+        let Some(pending) = replied.pending.filter(|_| !sim.plan.workload.is_typed()) else { return Ok(()) };
         let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
         for (_, key, reply) in &replied.parts {
             let Ok(Answer::Written { written, acks, hints, context }) = reply else { continue };

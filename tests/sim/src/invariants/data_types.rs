@@ -3,12 +3,14 @@
 //! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
 //! - A set contains each acknowledged element that no client removed.
 //! - An element stays removed if the remove began after the add was acknowledged.
+//! - A delete removes all operations that were acknowledged before it began, and none that began after its end.
 //! - While a plugin is quarantined (stopped on all nodes), no node calls it for its keyspace.
 //!
 //! Operations and elements are unique. An unacknowledged operation may take effect at any time after it began, or
 //! never.
 
 use super::{Invariant, Verdict};
+use crate::endings::{Expiries, Expiry};
 use crate::history::{Action, Event, TimeUs};
 use crate::sim_state::SimState;
 use mks_logic::model::id::NodeId;
@@ -42,7 +44,7 @@ impl Invariant for DataTypes {
         if !sim.plan.workload.is_typed() {
             return Ok(());
         }
-        match violations(&sim.history.events).first() {
+        match violations(&sim.history.events, &sim.expiries()).first() {
             Some((view, why)) => Err(format!("of {:?}: {why} in {view:?}", sim.keys[view.key])),
             None => Ok(()),
         }
@@ -57,15 +59,22 @@ type Interval = (TimeUs, Option<TimeUs>);
 struct Updates {
     adds: BTreeMap<u64, Interval>,
     removes: BTreeMap<u64, Vec<Interval>>,
+    /// The deletes of the whole value.
+    deletes: Vec<Interval>,
+    /// The intervals in which the whole value may have expired.
+    expiries: Vec<Interval>,
 }
 
 /// Returns the invalid CRDT reads, each with the reason. A read is valid if some order of the recorded operations
 /// produces its result.
-fn violations(events: &[Event]) -> Vec<(Event, String)> {
+fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)> {
     let mut updates: BTreeMap<usize, Updates> = BTreeMap::new();
-    for event in events {
+    for (at, event) in events.iter().enumerate() {
         let (updates, interval) = (updates.entry(event.key).or_default(), (event.began, event.ended));
+        let expiry = |of: &Expiry| (of.earliest.max(event.began), event.ended.map(|ended| ended.max(of.latest)));
+        updates.expiries.extend(expiries.get(&at).map(expiry));
         match event.action {
+            Action::Write(None) if event.observed.is_empty() => updates.deletes.push(interval),
             Action::Write(Some(value)) => drop(updates.adds.insert(value, interval)),
             Action::Write(None) => {
                 event.observed.iter().for_each(|value| updates.removes.entry(*value).or_default().push(interval))
@@ -97,15 +106,20 @@ impl Updates {
             }
             let saw_it =
                 |(asked, gone): &Interval| acked.is_some_and(|at| at < *asked) && gone.is_some_and(|at| at < began);
-            if self.removes.get(value).is_some_and(|removes| removes.iter().any(saw_it)) {
+            if self.removes.get(value).into_iter().flatten().chain(&self.deletes).any(saw_it) {
                 return Some(format!("{value} came back"));
             }
         }
         let may_be_gone =
             |value: &u64| self.removes.get(value).is_some_and(|all| all.iter().any(|(at, _)| *at < ended));
         let must = |acked: Option<TimeUs>| acked.is_some_and(|at| at < began);
-        let lost =
-            |(value, (_, acked)): &(&u64, &Interval)| must(*acked) && !distinct.contains(value) && !may_be_gone(value);
+        let may_be_cleared = |asked: TimeUs| {
+            let overlaps = |(from, to): &Interval| *from < ended && to.is_none_or(|to| to >= asked);
+            self.deletes.iter().chain(&self.expiries).any(overlaps)
+        };
+        let lost = |(value, (asked, acked)): &(&u64, &Interval)| {
+            must(*acked) && !distinct.contains(value) && !may_be_gone(value) && !may_be_cleared(*asked)
+        };
         self.adds.iter().find(lost).map(|(value, _)| format!("{value} is lost"))
     }
 }
@@ -129,7 +143,7 @@ mod tests {
         ];
         let is_sound = |shown: &[u64], began, ended| {
             let view = event(Action::Read(shown.iter().map(|value| Some(*value)).collect()), &[], began, Some(ended));
-            violations(&[&updates[..], &[view]].concat()).is_empty()
+            violations(&[&updates[..], &[view]].concat(), &Expiries::new()).is_empty()
         };
         assert!(is_sound(&[1], 25, 28) && is_sound(&[1, 2], 25, 28) && !is_sound(&[2], 25, 28), "1 is acknowledged");
         assert!(!is_sound(&[1, 1], 25, 28) && !is_sound(&[1, 9], 25, 28) && !is_sound(&[1, 2], 5, 11));

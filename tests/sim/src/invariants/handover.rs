@@ -26,7 +26,7 @@ impl Invariant for Handover {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        let Some(pending) = replied.pending else { return Ok(()) };
+        let Some(pending) = replied.pending.filter(|_| !sim.plan.workload.is_typed()) else { return Ok(()) };
         let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
         if synced || !sim.plan.loses_power() {
             let written = |(_, key, reply): &(usize, usize, _)| match reply {

@@ -7,6 +7,7 @@ mod data_types;
 mod dots;
 mod drops;
 mod epochs;
+mod expiry;
 mod forks;
 mod future;
 mod handover;
@@ -91,8 +92,8 @@ pub trait Invariant {
         Ok(())
     }
 
-    /// Called after a node has purged a tombstone. The key is given by its index.
-    fn purged(&mut self, _sim: &SimState, _node: NodeId, _key: usize, _timestamp: Hlc) -> Verdict {
+    /// Called after a node has purged a record. The key is given by its index.
+    fn purged(&mut self, _sim: &SimState, _node: NodeId, _key: usize, _record: &Record) -> Verdict {
         Ok(())
     }
 
@@ -138,6 +139,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<dots::Dots>::default(),
         Box::<drops::Drops>::default(),
         Box::<epochs::Epochs>::default(),
+        Box::<expiry::Expiry>::default(),
         Box::<forks::Forks>::default(),
         Box::<future::Future>::default(),
         Box::<handover::Handover>::default(),

@@ -7,6 +7,7 @@
 //! An unacknowledged write may take effect at any time after it began, or never.
 
 use super::{Invariant, Verdict};
+use crate::endings::{Expiries, by_value};
 use crate::history::{Action, Event, TimeUs};
 use crate::sim_state::SimState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ impl Invariant for Siblings {
         if !sim.plan.workload.is_causal() || sim.plan.workload.is_typed() {
             return Ok(());
         }
-        match violations(&sim.history.events).first() {
+        match violations(&sim.history.events, &sim.expiries()).first() {
             Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
@@ -63,7 +64,8 @@ fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, 
 /// Returns the invalid reads, each with the reason. A read is valid if some order of the recorded writes produces the
 /// siblings that the read returned.
 #[must_use]
-pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
+pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)> {
+    let expiries = by_value(events, expiries);
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
     for event in events {
         by_key.entry(event.key).or_default().push(event);
@@ -74,7 +76,9 @@ pub fn violations(events: &[Event]) -> Vec<(Event, String)> {
         for read in &events {
             let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let shown: Vec<u64> = seen.iter().filter_map(|value| *value).collect();
-            if let Some(why) = wrong((&values, &events), &shown, read.began, ended) {
+            let may_have_expired = |value: &u64| expiries.get(value).is_some_and(|expiry| expiry.earliest < ended);
+            let expired = values.keys().copied().filter(may_have_expired).collect();
+            if let Some(why) = wrong((&values, &events), (&shown, expired), read.began, ended) {
                 found.push(((*read).clone(), why));
             }
         }
@@ -108,7 +112,7 @@ fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSe
 
 fn wrong(
     (values, events): (&BTreeMap<u64, Value>, &[&Event]),
-    shown: &[u64],
+    (shown, mut expired): (&[u64], BTreeSet<u64>),
     began: TimeUs,
     ended: TimeUs,
 ) -> Option<String> {
@@ -128,7 +132,8 @@ fn wrong(
     if values.iter().all(|(value, known)| !must(known) || distinct.contains(value)) {
         return None;
     }
-    let accounted = accounted(events, &distinct, ended);
+    expired.extend(distinct);
+    let accounted = accounted(events, &expired, ended);
     let lost = values.iter().find(|(value, known)| must(known) && !accounted.contains(value));
     lost.map(|(value, _)| format!("{value} is lost"))
 }
@@ -150,7 +155,7 @@ mod tests {
     fn is_sound(writes: &[Event], shown: &[u64], began: TimeUs, ended: TimeUs) -> bool {
         let action = Action::Read(shown.iter().map(|value| Some(*value)).collect());
         let read = Event { key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
-        violations(&[writes, &[read]].concat()).is_empty()
+        violations(&[writes, &[read]].concat(), &Expiries::new()).is_empty()
     }
 
     #[test]

@@ -1,31 +1,56 @@
 //! Checks the safety and liveness of tombstone GC.
 //!
-//! - When a tombstone is purged, no member stores a version that the tombstone superseded, or receives such a version
-//!   later.
-//! - After recovery, GC catches up with all writes in every partition, and leaves no tombstone that it may purge.
+//! - A purged record has no living value. Each value in it was deleted, or has expired by the clocks of all members.
+//! - When a record is purged, no member stores a value that the record superseded, or receives such a value later.
+//! - After recovery, GC catches up with all writes in every partition, and leaves no record that it may purge.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::machine::Machine;
 use crate::sim_state::SimState;
-use mks_logic::index::metadata::RecordMeta;
-use mks_logic::index::tombstones::tombstone;
-use mks_logic::model::id::NodeId;
+use mks_logic::cluster::Watermark;
+use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
-use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::WriteJob;
+use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(super) struct TombstoneGc;
+pub(super) struct TombstoneGc {
+    /// The latest time that each node has read from its wall clock.
+    walls: BTreeMap<NodeId, u64>,
+    /// The distinct records that were purged, by key index.
+    purged: BTreeMap<usize, Vec<Record>>,
+}
 
-/// Whether `record` holds a value from before the delete at `timestamp`, without that delete's tombstone.
-///
-/// After a resolver failure, a record may hold both the deleted value and the tombstone. Such a record is safe, because
-/// tombstone GC purges the value and the tombstone together.
-fn has_superseded(record: &Record, timestamp: Hlc) -> bool {
-    let versions = record.versions();
-    versions.iter().any(|version| version.written < timestamp && !version.is_tombstone())
-        && !versions.iter().any(|version| version.written == timestamp && version.is_tombstone())
+/// Whether `record` holds a value that the purged record superseded, and nothing else hides that value.
+fn brings_back(sim: &SimState, record: &Record, purged: &Record) -> bool {
+    if sim.plan.workload.is_causal() {
+        let is_superseded = |version: &Version| purged.superseded().covers(version.dot);
+        return lineage::alive(record.versions(), 0).any(is_superseded);
+    }
+    // A resolver failure can leave an old value beside the purged version. That is safe: GC purges them together.
+    let Some(last) = purged.last_write() else { return false };
+    record.versions().iter().any(|version| version.written < last.written && !version.is_tombstone())
+        && !record.versions().iter().any(|version| version.written == last.written)
+}
+
+/// Whether the partition's current GC watermark and purge horizon certainly allow purging this record.
+fn is_purgeable(sim: &SimState, key: &Key, record: &Record) -> bool {
+    let state = &sim.log.state;
+    let watermark = state.watermark(key.place(PARTITION_BITS).partition);
+    let (Some(last), horizon) = (record.last_write(), state.horizon(watermark.epoch).unwrap_or_default()) else {
+        return false;
+    };
+    if !sim.plan.workload.is_causal() {
+        let is_lww = state.keyspaces[&key.keyspace].is_last_write_wins();
+        return is_lww && last.is_absent(horizon.expired_ms) && watermark.covers(last.epoch, last.written);
+    }
+    let causal = Watermark { epoch: horizon.causal, ..watermark };
+    let is_covered = |version: &Version| causal.covers(version.epoch, version.written.max(version.lineage.cutoff));
+    record.is_absent(horizon.expired_ms) && record.versions().iter().all(is_covered)
 }
 
 impl Invariant for TombstoneGc {
@@ -33,38 +58,52 @@ impl Invariant for TombstoneGc {
         "tombstone-gc"
     }
 
+    fn before_step(&mut self, sim: &SimState, node: NodeId, _input: &Input) -> Verdict {
+        if sim.plan.ttl_ms > 0 {
+            let latest = self.walls.entry(node).or_default();
+            *latest = sim.machine(node).now(sim.now_us).wall_ms.max(*latest);
+        }
+        Ok(())
+    }
+
     fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
-        if sim.purged.is_empty() || !sim.log.state.has_living(node) {
+        if self.purged.is_empty() || !sim.log.state.has_living(node) {
             return Ok(());
         }
         for key in group.iter().map(|job| &job.key) {
-            let purged = sim.keys.iter().position(|known| known == key).and_then(|at| sim.purged.get(&at));
-            let Some(timestamp) = purged else { continue };
+            let purged = sim.keys.iter().position(|known| known == key).and_then(|at| self.purged.get(&at));
             let record = sim.machine(node).disk.record(&key.engine_key(PARTITION_BITS));
-            if has_superseded(&record, *timestamp) {
-                return Err(format!(
-                    "{node} has {record:?} of {key:?} again, which a tombstone of {timestamp:?} had removed"
-                ));
+            if let Some(purged) = purged.into_iter().flatten().find(|purged| brings_back(sim, &record, purged)) {
+                return Err(format!("{node} has {record:?} of {key:?} again, which the purged {purged:?} superseded"));
             }
         }
         Ok(())
     }
 
-    fn purged(&mut self, sim: &SimState, node: NodeId, key: usize, timestamp: Hlc) -> Verdict {
-        let engine_key = sim.keys[key].engine_key(PARTITION_BITS);
-        let holds = |machine: &&Machine| {
-            let disk = &machine.disk;
-            has_superseded(&disk.record(&engine_key), timestamp)
-                || has_superseded(&disk.synced_record(&engine_key), timestamp)
-        };
-        let members = sim.machines.iter().filter(|machine| sim.log.state.has_living(machine.id));
-        match members.clone().find(holds) {
-            Some(other) => Err(format!(
-                "{node} purges a tombstone of {timestamp:?} of {:?}, and {} still holds what it supersedes",
-                sim.keys[key], other.id
-            )),
-            None => Ok(()),
+    fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
+        let (key, mut members) = (&sim.keys[at], sim.machines.iter().filter(|m| sim.log.state.has_living(m.id)));
+        // A node that joined later may not have had a say in the purge horizon.
+        let founders = members.clone().filter(|machine| machine.id.0 <= sim.plan.nodes);
+        let wall_ms =
+            founders.map(|machine| self.walls.get(&machine.id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);
+        let is_dead = purged.last_write().is_some_and(|last| last.is_absent(wall_ms));
+        if !(if sim.plan.workload.is_causal() { purged.is_absent(wall_ms) } else { is_dead }) {
+            return Err(format!("{node} purges {purged:?} of {key:?}, which is alive for a clock at {wall_ms}"));
         }
+        let engine_key = key.engine_key(PARTITION_BITS);
+        let holds = |machine: &&Machine| {
+            let stored = [machine.disk.record(&engine_key), machine.disk.synced_record(&engine_key)];
+            stored.iter().any(|record| brings_back(sim, record, purged))
+        };
+        if let Some(other) = members.find(holds) {
+            return Err(format!(
+                "{node} purges {purged:?} of {key:?}, and {} still holds what it supersedes",
+                other.id
+            ));
+        }
+        let known = self.purged.entry(at).or_default();
+        known.extend((!known.contains(purged)).then(|| purged.clone()));
+        Ok(())
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
@@ -74,16 +113,11 @@ impl Invariant for TombstoneGc {
         if let Some(waits) = sim.pending_gc() {
             return Err(waits);
         }
-        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
-            return Ok(());
-        }
-        for key in &sim.keys {
-            let watermark = sim.log.state.watermark(key.place(PARTITION_BITS).partition);
+        for key in sim.keys.iter().filter(|_| !sim.plan.workload.is_joined()) {
             for owner in sim.owners(key) {
-                let meta = RecordMeta::of(&sim.machine(owner).disk.record(&key.engine_key(PARTITION_BITS)));
-                let left = tombstone(&meta.rows).filter(|row| watermark.covers(row.epoch, row.written));
-                if let Some(row) = left {
-                    return Err(format!("{owner} holds {row:?} of {key:?}, which the watermark {watermark:?} covers"));
+                let record = sim.machine(owner).disk.record(&key.engine_key(PARTITION_BITS));
+                if is_purgeable(sim, key, &record) {
+                    return Err(format!("{owner} still holds {record:?} of {key:?}, which it should have purged"));
                 }
             }
         }

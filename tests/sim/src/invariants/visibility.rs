@@ -5,6 +5,7 @@
 //! identifies its write, and the check takes O(n log n).
 
 use super::{Invariant, Verdict};
+use crate::endings::{Expiries, Expiry, by_value};
 use crate::fault::Fault;
 use crate::history::{Action, Event, TimeUs};
 use crate::sim_state::SimState;
@@ -27,7 +28,7 @@ impl Invariant for Visibility {
         // Relax the check while the resolver plugin may fail. Without the resolver, a read returns all siblings except
         // tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
-        match violations(&sim.history.events, lenient_until).first() {
+        match violations(&sim.history.events, &sim.expiries(), lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
@@ -49,11 +50,16 @@ struct Writes {
 }
 
 impl Writes {
-    fn of<'a>(events: impl Iterator<Item = &'a Event>) -> Self {
+    fn of<'a>(events: impl Iterator<Item = &'a Event>, expiries: &BTreeMap<u64, Expiry>) -> Self {
         let mut writes = Self { deletes: vec![(0, Some(0))], ..Self::default() };
         for event in events {
             match event.action {
-                Action::Write(Some(value)) => drop(writes.values.insert(value, (event.began, event.ended))),
+                Action::Write(Some(value)) => {
+                    writes.values.insert(value, (event.began, event.ended));
+                    // Once a value may have expired, its write also explains an absent key.
+                    let as_delete = |expiry: &Expiry| (expiry.earliest.max(event.began), event.ended);
+                    writes.deletes.extend(expiries.get(&value).map(as_delete));
+                }
                 Action::Write(None) => writes.deletes.push((event.began, event.ended)),
                 Action::Read(_) => continue,
             }
@@ -95,14 +101,15 @@ impl Writes {
 /// A read that began before the time `lenient_until` may return several siblings. Such a read passes if one of the
 /// siblings is a valid result, or if "not found" would be a valid result.
 #[must_use]
-pub fn violations(events: &[Event], lenient_until: TimeUs) -> Vec<Event> {
+pub fn violations(events: &[Event], expiries: &Expiries, lenient_until: TimeUs) -> Vec<Event> {
+    let expiries = by_value(events, expiries);
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
     for event in events {
         by_key.entry(event.key).or_default().push(event);
     }
     let mut found = Vec::new();
     for events in by_key.into_values() {
-        let writes = Writes::of(events.iter().copied());
+        let writes = Writes::of(events.iter().copied(), &expiries);
         for read in events {
             let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let explained = |value: &Option<u64>| writes.explain(*value, read.began, ended);
@@ -127,7 +134,7 @@ mod tests {
 
     fn is_sound(writes: &[Event], value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {
         let read = event(Action::Read(vec![value]), began, ended);
-        violations(&[writes, &[read]].concat(), 0).is_empty()
+        violations(&[writes, &[read]].concat(), &Expiries::new(), 0).is_empty()
     }
 
     #[test]

@@ -42,11 +42,25 @@ struct Single {
     written: Hlc,
     value_digest: u64,
     record_digest: u64,
-    node: u32,
-    incarnation: u32,
-    epoch: u32,
+    /// The node id, the incarnation and the epoch of the version, with the bit widths in [`ORIGIN_BITS`].
+    origin: u64,
+    expires_s: u32,
     /// Holds 1 for a tombstone. Otherwise holds the size of the value in bytes plus 2, so that 0 and 1 stay reserved.
     size: NonZeroU32,
+}
+
+/// The bits for the node id, the incarnation and the epoch in a packed cache entry. A record with a larger number gets a
+/// larger entry.
+const ORIGIN_BITS: [u32; 3] = [22, 18, 24];
+
+fn pack(numbers: [u64; 3]) -> Option<u64> {
+    let append = |packed: u64, (number, bits): (u64, u32)| (number >> bits == 0).then_some(packed << bits | number);
+    numbers.into_iter().zip(ORIGIN_BITS).try_fold(0, append)
+}
+
+fn unpack(packed: u64) -> [u64; 3] {
+    let [_, incarnation, epoch] = ORIGIN_BITS;
+    [packed >> (incarnation + epoch), (packed >> epoch) % (1 << incarnation), packed % (1 << epoch)]
 }
 
 impl Single {
@@ -60,25 +74,25 @@ impl Single {
             written: row.written,
             value_digest: row.digest,
             record_digest: meta.digest,
-            node: row.dot.node.0.try_into().ok()?,
-            incarnation: row.dot.incarnation.0.try_into().ok()?,
-            epoch: row.epoch.0.try_into().ok()?,
+            origin: pack([row.dot.node.0, row.dot.incarnation.0, row.epoch.0])?,
+            expires_s: meta.expires_s,
             size: NonZeroU32::new(if row.tombstone { 1 } else { row.size.checked_add(2)? })?,
         })
     }
 
     fn meta(self) -> RecordMeta {
-        let (node, incarnation) = (NodeId(self.node.into()), Incarnation(self.incarnation.into()));
+        let [node, incarnation, epoch] = unpack(self.origin);
         let row = Row {
-            dot: Dot { node, incarnation, counter: self.counter },
+            dot: Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter: self.counter },
             written: self.written,
-            epoch: Epoch(self.epoch.into()),
+            epoch: Epoch(epoch),
             digest: self.value_digest,
             size: self.size.get().saturating_sub(2),
             tombstone: self.size.get() == 1,
             superseded: 0,
         };
-        RecordMeta { rows: alloc::vec![row], digest: self.record_digest, ..RecordMeta::default() }
+        let (digest, expires_s) = (self.record_digest, self.expires_s);
+        RecordMeta { rows: alloc::vec![row], digest, expires_s, ..RecordMeta::default() }
     }
 }
 
@@ -240,7 +254,7 @@ mod tests {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: digest };
         let row =
             Row { dot, written: Hlc(digest), epoch: Epoch(1), digest, size: 100, tombstone: false, superseded: 0 };
-        RecordMeta { rows: vec![row], digest, ..RecordMeta::default() }
+        RecordMeta { expires_s: 7, rows: vec![row], digest, ..RecordMeta::default() }
     }
 
     /// Generates metadata of all shapes, with numbers at the limits of the packed fields.
@@ -255,7 +269,7 @@ mod tests {
         (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(
             |(rows, superseded, digest)| {
                 let superseded = rows.iter().filter(|_| superseded).map(|row| row.dot).collect();
-                RecordMeta { rows, superseded, digest }
+                RecordMeta { rows, superseded, digest, expires_s: digest as u32 }
             },
         )
     }

@@ -8,11 +8,12 @@
 //! part.
 
 mod confirm;
+mod receipts;
 #[cfg(test)]
 mod tests;
 
 use super::agenda::{self, Due};
-use crate::cluster::{Entry, Keyspace, PURGE_LEVEL, Watermark};
+use crate::cluster::{Entry, PURGE_LEVEL, Watermark};
 use crate::model::id::{Epoch, NodeId, PartitionId};
 use crate::model::time::{Clocks, Hlc, MonoUs, Now};
 use crate::model::version::Version;
@@ -108,6 +109,7 @@ enum JobPurpose {
     Drain(Watermark),
     Flush(Vec<(PartitionId, Epoch)>),
     Purge(Purge),
+    Receipts,
 }
 
 /// The tombstone GC state of this node.
@@ -154,6 +156,8 @@ pub(crate) struct TombstoneGc {
     /// The earliest time for the next proposal to the epoch log.
     propose_at: MonoUs,
     removed: u64,
+    /// The earliest time for the next scan that removes old deduplication receipts. `None` before the first cluster state.
+    receipts_at: Option<MonoUs>,
 }
 
 impl Default for TombstoneGc {
@@ -182,6 +186,7 @@ impl Default for TombstoneGc {
             jobs: BTreeMap::new(),
             propose_at: 0,
             removed: 0,
+            receipts_at: None,
         }
     }
 }
@@ -301,6 +306,7 @@ impl Node {
         }
         gc.leftover = self.state.is_leftover(self.me);
         self.confirm_cluster(step);
+        self.expire_receipts(step);
         self.purge_cluster();
     }
 
@@ -369,7 +375,7 @@ impl Node {
                 self.gc.closed = epoch;
             }
             Task::Drain(watermark) => self.drain(step, watermark),
-            Task::Purge(partition) => self.purge_whole(step, partition),
+            Task::Purge(partition) => self.start_purge(step, partition),
             Task::Compare => self.confirm_due(step),
             Task::Flush => self.flush_compared(step),
             Task::Propose => self.gc_propose(step),
@@ -487,11 +493,15 @@ impl Node {
         self.gc.purging.iter().find(ready).map(|(partition, _)| *partition)
     }
 
-    fn purge_whole(&mut self, step: &mut Step<'_>, partition: PartitionId) {
-        let keyspaces = self.state.keyspaces.iter().filter(|(_, keyspace)| Keyspace::is_last_write_wins(keyspace));
-        let (watermark, whole) = (self.state.watermark(partition), !self.gc.purged.contains_key(&partition));
-        let keyspaces = keyspaces.map(|(id, _)| *id).collect();
-        self.purge(step, Purge { partition, watermark, keyspaces, whole, after: Bytes::new() });
+    fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
+        let watermark = self.state.watermark(partition);
+        let horizon = self.state.horizon(watermark.epoch);
+        // Purges without a horizon index less, and so does an earlier release. So the first purge with one scans all
+        // records.
+        let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
+        let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
+        let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();
+        self.purge(step, Purge { partition, watermark, horizon, rules, whole, after: Bytes::new() });
     }
 
     fn purge(&mut self, step: &mut Step<'_>, purge: Purge) {
@@ -537,6 +547,7 @@ impl Node {
                 self.confirm_flushed(now, partitions, *outcome == GcOutcome::Flushed);
             }
             (JobPurpose::Purge(purge), outcome) => self.purged(step, purge, outcome),
+            (JobPurpose::Receipts, outcome) => self.receipts_expired(step, outcome),
         }
         self.gc_tick(step);
     }

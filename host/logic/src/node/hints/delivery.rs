@@ -162,7 +162,7 @@ impl Node {
         let Some(kept) = queue.sent.remove(&tag) else { return true };
         match outcome {
             WriteOutcome::Stored
-            | WriteOutcome::DotAllocated { .. }
+            | WriteOutcome::DotAllocated(_)
             | WriteOutcome::Applied { .. }
             | WriteOutcome::DedupAnswer(_) => {
                 queue.finished.push(kept);

@@ -162,7 +162,7 @@ impl Node {
     /// Makes a retried write take effect only once, by reusing the version of the earlier attempt. That attempt ended
     /// with an unknown outcome.
     fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
-        let WriteIdentity { dot, written, epoch, expires_ms, ordered } = earlier;
+        let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
         if op.policy.typed() {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
                 apply.action = ApplyAction::Rewrite(dot);
@@ -172,10 +172,12 @@ impl Node {
             // overwrites that version, and must not reuse its dot.
         } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
+            op.supersede_skipped(skipped);
         } else {
             // Owners no longer accept the epoch of the earlier attempt. Repeat the write with a later timestamp.
             let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
             op.resume(Version { dot, written, ..op.version.clone() }, false);
+            op.supersede_skipped(skipped);
         }
     }
 
@@ -282,7 +284,7 @@ impl Node {
             outcome => outcome,
         };
         let next = op.answered(owner, outcome);
-        if let WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } = outcome {
+        if let WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } = outcome {
             // The local store has allocated the dot, so the write can go to the other owners.
             self.send_write(step, tag, None);
         }

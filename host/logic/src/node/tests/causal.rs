@@ -11,6 +11,7 @@ use crate::protocol::job::{HintJob, HintWork, Job, Outcome};
 use crate::protocol::message::{Message, Refused, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
+use crate::testing::allocated;
 use crate::testing::{CARTS, done, formed, key, non_owner, owners};
 use bytes::Bytes;
 
@@ -37,7 +38,7 @@ fn solo() -> Solo {
 
 fn allocate_dot(solo: &mut Solo, effects: &[Effect], counter: u64) -> Vec<Effect> {
     let job = own_write(effects).0;
-    solo.feed(done(job, Outcome::Written(WriteOutcome::DotAllocated { counter })))
+    solo.feed(done(job, Outcome::Written(allocated(counter))))
 }
 
 fn refused_here(solo: &mut Solo, effects: &[Effect], refused: Refused) -> Vec<Effect> {

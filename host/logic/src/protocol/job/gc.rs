@@ -1,9 +1,10 @@
 //! Jobs of tombstone GC.
 
 use super::JobId;
-use crate::cluster::Watermark;
+use crate::cluster::{Horizon, PurgeRule, Watermark};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use crate::model::time::Hlc;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -25,21 +26,24 @@ pub enum GcWork {
     Drain { epoch: Epoch },
     /// Make all earlier writes durable (fsync).
     Flush,
-    /// Remove a partition's tombstones that all owners are known to have.
+    /// Remove tombstones and expired values.
     Purge(Purge),
+    /// Remove the deduplication receipts that are too old at `now_ms`. Resume after the key `after`, unless it is empty.
+    Receipts { now_ms: u64, after: Bytes },
 }
 
-/// One bounded step of purging the tombstones of a partition.
+/// One bounded step of purging the tombstones and expired values of a partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
     /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
     /// same writes up to the watermark.
     pub watermark: Watermark,
-    /// The last-write-wins keyspaces. Tombstones of other keyspaces are never removed.
-    pub keyspaces: Vec<KeyspaceId>,
-    /// Whether to find tombstones by scanning all records instead of the tombstone index. Set if this node has no
-    /// record of an earlier purge of the partition.
+    /// The purge horizon of the watermark's epoch. Without one, only last-write-wins tombstones are removed, as in
+    /// earlier releases.
+    pub horizon: Option<Horizon>,
+    pub rules: BTreeMap<KeyspaceId, PurgeRule>,
+    /// Scan all records, because the partition's indexes may be incomplete.
     pub whole: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,

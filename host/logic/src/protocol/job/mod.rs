@@ -167,7 +167,7 @@ impl Job {
             Self::Gc(job) => match job.work {
                 // Purging a tombstone changes nothing for readers: the key is absent before and after.
                 GcWork::Purge(_) => Vec::new(),
-                GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush => Vec::new(),
+                GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => Vec::new(),
             },
             Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
         }

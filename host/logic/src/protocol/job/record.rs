@@ -43,6 +43,14 @@ pub struct WriteJob {
     pub receipt: Option<ReceiptId>,
 }
 
+impl WriteJob {
+    /// Whether the job stores a tombstone.
+    #[must_use]
+    pub fn is_delete(&self) -> bool {
+        self.apply.as_ref().map_or(self.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
+    }
+}
+
 /// A CRDT operation. The writer thread applies it, so that the starting state includes all earlier operations of this
 /// node.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,6 +2,7 @@
 
 use super::{Ports, Slot};
 use crate::index::digest;
+use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
 use crate::model::id::Dot;
 use crate::model::lineage;
@@ -104,7 +105,7 @@ impl Slot {
         let base = Base::of(&self.inputs(held, job, apply), job, apply);
         let Dot { node, incarnation, .. } = job.version.dot;
         let clock = job.allocate_dot.unwrap_or(job.version.written.0);
-        let Some(counter) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
+        let Some(Allocated { counter, skipped }) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let dot = Dot { node, incarnation, counter };
@@ -134,6 +135,7 @@ impl Slot {
         let version = Version { dot, digest, value: state, lineage, expires_ms, ..job.version };
         let receipt = |id| Receipt { id, dot, written: version.written };
         self.receipts.extend(job.receipt.map(receipt));
+        superseded.add_preceding(dot, skipped);
         self.supersede(&superseded);
         self.put(version.clone(), false);
         self.jobs.push(i);

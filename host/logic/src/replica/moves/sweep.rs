@@ -4,8 +4,7 @@
 //! sweep resumes after a restart.
 
 use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, reset_deltas};
-use crate::index::metadata::RecordMeta;
-use crate::index::tombstones;
+use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{KeyspaceId, PartitionId, Place};
 use crate::model::record::Record;
 use crate::port::{Change, Durability, StoreError, Table};
@@ -60,11 +59,8 @@ fn remove_from(
             }
             batch.push(Change::Delete { table: Table::Records, key: Bytes::copy_from_slice(key) });
             let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
-            if let Some(tombstone) = tombstones::tombstone(&RecordMeta::of(&record).rows) {
-                let key = tombstones::entry_key(partition, tombstone.epoch, key);
-                batch.push(Change::Delete { table: Table::Digests, key });
-            }
-            (records, bytes) = (records + 1, bytes + value.len());
+            batch.extend(PurgeEntries::of(&record).deletes(key));
+            (records, bytes) = (records + 1, bytes + key.len() + value.len());
             if records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX {
                 return ControlFlow::Continue(());
             }
@@ -73,6 +69,7 @@ fn remove_from(
         })?;
     }
     remove(ports, batch, Vec::new(), Durability::Os)?;
+    ports.store.note_garbage(bytes as u64);
     Ok((records as u64, rest))
 }
 
@@ -80,6 +77,7 @@ fn remove_from(
 mod tests {
     use super::*;
     use crate::index::digest::recompute;
+    use crate::index::tombstones;
     use crate::model::id::Key;
     use crate::model::time::Hlc;
     use crate::port::Read;

@@ -44,7 +44,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
         }
         Message::Written { tag, outcome } => {
             let outcome = match outcome {
-                WriteOutcome::Stored | WriteOutcome::DotAllocated { .. } | WriteOutcome::Applied { .. } => {
+                WriteOutcome::Stored | WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {
                     written::Outcome::Stored(true)
                 }
                 WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(

@@ -2,8 +2,10 @@
 
 use super::super::*;
 use crate::index::digest::{Age, Range};
+use crate::index::dots::Allocated;
 use crate::model::id::{Epoch, NodeId};
 use crate::protocol::job::{ScrubOutcome, ScrubWork};
+use crate::testing::allocated;
 use crate::testing::{CARTS, Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use proptest::prelude::*;
 
@@ -45,18 +47,12 @@ fn blind_writes_are_siblings_and_a_write_supersedes_its_context() {
     let disk = Disk::default();
     let nothing = Context::default();
     let both = [local_write(10, "milk", &nothing), local_write(11, "eggs", &nothing)];
-    assert_eq!(commit_group(&disk, &both), [10, 11].map(|counter| WriteOutcome::DotAllocated { counter }));
+    assert_eq!(commit_group(&disk, &both), [10, 11].map(allocated));
     let (seen, context) = read(&disk);
     assert_eq!((seen, context.spans().len()), (vec!["milk".into(), "eggs".into()], 1));
-    assert_eq!(
-        commit_group(&disk, &[local_write(12, "bread", &nothing)]),
-        [WriteOutcome::DotAllocated { counter: 12 }]
-    );
+    assert_eq!(commit_group(&disk, &[local_write(12, "bread", &nothing)]), [allocated(12)]);
     // This write's causal context covers the siblings "milk" and "eggs", but not the later sibling "bread".
-    assert_eq!(
-        commit_group(&disk, &[local_write(20, "milk, eggs", &context)]),
-        [WriteOutcome::DotAllocated { counter: 13 }]
-    );
+    assert_eq!(commit_group(&disk, &[local_write(20, "milk, eggs", &context)]), [allocated(13)]);
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
     disk.restart();
     assert_eq!(read(&disk).0, ["bread", "milk, eggs"]);
@@ -68,7 +64,7 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let first = local_write(10, "milk", &Context::default());
     commit_group(&here, std::slice::from_ref(&first));
     let second = local_write(20, "eggs", &read(&here).1);
-    assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [WriteOutcome::DotAllocated { counter: 11 }]);
+    assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11)]);
     assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
     // The write "milk" arrives after "eggs", which supersedes it. The owner acknowledges "milk" without demanding a
     // newer timestamp, whether it comes from the coordinator or from a hint.
@@ -121,14 +117,8 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
     // The restored record has only the first of the three writes. Deliver that write again, as a repair would.
     commit_group(&disk, &[replicated(&writes[0], 10, false)]);
-    assert_eq!(
-        commit_group(&disk, &[local_write(50, "new", &Context::default())]),
-        [WriteOutcome::DotAllocated { counter: 50 }]
-    );
-    assert_eq!(
-        commit_group(&disk, &[local_write(60, "newer", &Context::default())]),
-        [WriteOutcome::DotAllocated { counter: 51 }]
-    );
+    assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50)]);
+    assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51)]);
 }
 
 #[test]
@@ -236,7 +226,7 @@ proptest! {
                     let mut write = local_write(at, &at.to_string(), &superseded);
                     (write.version.dot.node, write.fresh) = (NodeId(1 + owner as u64), false);
                     let outcomes = commit_group(&disks[owner], &[write]);
-                    let WriteOutcome::DotAllocated { counter } = outcomes[0] else { panic!("{outcomes:?}") };
+                    let WriteOutcome::DotAllocated(Allocated { counter, .. }) = outcomes[0] else { panic!("{outcomes:?}") };
                     let dot = Dot { node: NodeId(1 + owner as u64), counter, ..version(1, 0, Hlc(1), None).dot };
                     writes.push((at, dot, superseded));
                 }

@@ -1,0 +1,51 @@
+//! Computes the entries that a record has in the tombstone index and in the expiry index.
+//!
+//! The entries depend on the record alone, and not on its keyspace. A needless entry is harmless: the purge that finds
+//! it checks the record, and deletes the entry.
+
+use crate::index::metadata::expires_s;
+use crate::index::{expiry, tombstones};
+use crate::model::id::{Epoch, Place};
+use crate::model::record::Record;
+use crate::port::{Change, Table};
+use bytes::Bytes;
+
+/// The index entries through which a purge finds a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PurgeEntries {
+    /// The epoch under which the tombstone index lists the record.
+    pub deleted: Option<Epoch>,
+    /// The Unix time in seconds under which the expiry index lists the record, or zero.
+    pub expires_s: u32,
+}
+
+impl PurgeEntries {
+    #[must_use]
+    pub fn of(record: &Record) -> Self {
+        let versions = record.versions();
+        let deleted = if record.is_absent(0) {
+            versions.iter().map(|version| version.epoch).max()
+        } else {
+            record.last_write().filter(|latest| latest.is_tombstone()).map(|latest| latest.epoch)
+        };
+        Self { deleted, expires_s: expires_s(record) }
+    }
+
+    /// The keys of the entries, for the record with this engine key.
+    pub fn keys(self, engine_key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
+        let partition = Place::of_engine_key(engine_key).map(|place| place.partition);
+        let deleted = partition.zip(self.deleted).map(|(p, epoch)| tombstones::entry_key(p, epoch, engine_key));
+        let expires = partition.filter(|_| self.expires_s != 0);
+        deleted.into_iter().chain(expires.map(|p| expiry::entry_key(p, self.expires_s, engine_key)))
+    }
+
+    /// The changes that add the entries. They belong in the batch that writes the record.
+    pub fn puts(self, engine_key: &[u8]) -> impl Iterator<Item = Change> + use<> {
+        self.keys(engine_key).map(|key| Change::Put { table: Table::Digests, key, value: Bytes::new() })
+    }
+
+    /// The changes that remove the entries.
+    pub fn deletes(self, engine_key: &[u8]) -> impl Iterator<Item = Change> + use<> {
+        self.keys(engine_key).map(|key| Change::Delete { table: Table::Digests, key })
+    }
+}

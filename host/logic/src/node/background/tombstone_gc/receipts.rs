@@ -1,0 +1,35 @@
+//! Removes old deduplication receipts of data types. Later operations remove them too, but there may be none.
+
+use super::{IN_PROGRESS, JobPurpose};
+use crate::index::receipt::KEPT_MS;
+use crate::model::time::MonoUs;
+use crate::node::{Node, Step};
+use crate::protocol::job::{GcOutcome, GcWork};
+use bytes::Bytes;
+
+/// The shortest pause between two scans of all receipts.
+const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
+
+impl Node {
+    /// Starts a scan of all receipts if one is due. The cluster state changes in every epoch, so this needs no timer.
+    pub(super) fn expire_receipts(&mut self, step: &mut Step<'_>) {
+        let now = step.now.mono_us;
+        if *self.gc.receipts_at.get_or_insert(now + PAUSE_US) <= now {
+            self.scan_receipts(step, Bytes::new());
+        }
+    }
+
+    fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
+        self.gc.receipts_at = Some(IN_PROGRESS);
+        // A receipt has the timestamp of its write, which comes from a hybrid clock that may be ahead of the wall clock.
+        let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
+        self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
+    }
+
+    pub(super) fn receipts_expired(&mut self, step: &mut Step<'_>, outcome: &GcOutcome) {
+        match outcome {
+            GcOutcome::Purged { next: Some(after), .. } => self.scan_receipts(step, after.clone()),
+            _ => self.gc.receipts_at = Some(step.now.mono_us + PAUSE_US),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Tests whether the tombstones of a custom resolver can be purged.
+//!
+//! A GC watermark shows that no earlier write can arrive. Later writes still can, so a tombstone is only needless if it
+//! would lose against all of them. The probe tries that on a fixed set of conflicts, so all nodes get the same result.
+
+use crate::model::id::{Dot, Incarnation, NodeId};
+use crate::model::time::Hlc;
+use crate::port::{Columns, Resolve, ResolverHash, Verdict};
+use alloc::vec::Vec;
+
+/// The timestamp of the tombstone in each conflict of the probe.
+const DELETED: Hlc = Hlc::from_ms(1_800_000_000_000);
+/// The delays of the later write: one tick of the clock, then a millisecond, a second, an hour and a year.
+const DELAYS: [Hlc; 5] =
+    [Hlc(1), Hlc::from_ms(1), Hlc::from_ms(1_000), Hlc::from_ms(3_600_000), Hlc::from_ms(31_536_000_000)];
+/// The size and the hash of the later write's value. `None` is another tombstone.
+const VALUES: [Option<(u32, u64)>; 6] = [
+    None,
+    Some((0, 0x2D06_8005_38D3_94C2)),
+    Some((1, 1)),
+    Some((1, u64::MAX)),
+    Some((4 << 20, 1)),
+    Some((100, 1 << 63)),
+];
+
+/// Whether a resolver that decides by metadata lets every later write of the probe win over a tombstone. Returns `None`
+/// if the resolver fails, is in quarantine, or is not on this node.
+#[must_use]
+pub fn yields_to_later_writes(resolve: &dyn Resolve, resolver: ResolverHash) -> Option<bool> {
+    if resolver == ResolverHash::NONE {
+        return None;
+    }
+    let dot = |node, counter| Dot { node: NodeId(node), incarnation: Incarnation(1), counter };
+    let (tombstone, mut columns, mut expected) = (dot(2, 7), Columns::default(), Vec::new());
+    for later in [dot(1, 9), dot(2, 8), dot(3, 1)] {
+        for (delay, value) in DELAYS.into_iter().flat_map(|delay| VALUES.map(|value| (delay, value))) {
+            let mut rows = [(tombstone, DELETED.0, None), (later, DELETED.0 + delay.0, value)];
+            rows.sort_unstable();
+            for (dot, written, value) in rows {
+                let (size, digest) = value.unwrap_or_default();
+                columns.row(dot, written, size, value.is_none(), digest);
+            }
+            columns.close();
+            expected.push(Verdict::Keep(u32::from(later > tombstone)));
+        }
+    }
+    let verdicts = resolve.resolve(resolver, &columns).ok()?;
+    columns.fits(&verdicts).then(|| verdicts == expected)
+}

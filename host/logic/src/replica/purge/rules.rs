@@ -1,0 +1,94 @@
+//! Decides whether a record may be purged. All owners of a partition must reach the same verdict for the same record
+//! and GC watermark, so no verdict depends on a local clock.
+
+use super::probe::yields_to_later_writes;
+use crate::cluster::{Horizon, PurgeRule, Watermark};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::port::{Resolve, ResolverHash};
+use crate::protocol::job::Purge;
+use alloc::collections::BTreeMap;
+
+/// What a purge does with a record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Purge,
+    /// The record is deleted or has expired, but can't be purged yet.
+    Wait,
+    /// The record has a value that will expire.
+    AwaitExpiry,
+    /// No later purge can remove the record, unless it is written again.
+    Keep,
+}
+
+impl Verdict {
+    const fn purge_if(is_safe: bool) -> Self {
+        if is_safe { Self::Purge } else { Self::Wait }
+    }
+}
+
+/// Applies the purge rules of keyspaces during one purge job.
+pub(super) struct Rules<'a> {
+    watermark: Watermark,
+    horizon: Option<Horizon>,
+    resolve: &'a dyn Resolve,
+    /// The result of [`yields_to_later_writes`] for each resolver that this job has needed.
+    probed: BTreeMap<ResolverHash, Option<bool>>,
+}
+
+impl<'a> Rules<'a> {
+    pub(super) fn new(purge: &Purge, resolve: &'a dyn Resolve) -> Self {
+        Self { watermark: purge.watermark, horizon: purge.horizon, resolve, probed: BTreeMap::new() }
+    }
+
+    pub(super) fn verdict(&mut self, rule: PurgeRule, record: &Record) -> Verdict {
+        let Some(latest) = record.last_write() else { return Verdict::Keep };
+        match (rule, self.horizon) {
+            (PurgeRule::Latest, _) => self.by_latest(latest),
+            (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
+            (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
+            // Without a horizon, an owner may run a release that keeps these records. The first purge with a horizon
+            // scans the whole partition, and finds them again.
+            (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
+        }
+    }
+
+    fn is_covered(&self, version: &Version) -> bool {
+        self.watermark.covers(version.epoch, version.written)
+    }
+
+    /// An expired value hides all earlier versions, just as a tombstone does. So it needs the same watermark.
+    fn by_latest(&self, latest: &Version) -> Verdict {
+        if latest.is_absent(self.horizon.map_or(0, |horizon| horizon.expired_ms)) {
+            Verdict::purge_if(self.is_covered(latest))
+        } else if latest.expires_ms == 0 {
+            Verdict::Keep
+        } else {
+            Verdict::AwaitExpiry
+        }
+    }
+
+    fn causal(&self, record: &Record, horizon: Horizon) -> Verdict {
+        if !record.is_absent(horizon.expired_ms) {
+            return if record.is_absent(u64::MAX) { Verdict::AwaitExpiry } else { Verdict::Keep };
+        }
+        let versions = record.versions();
+        let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);
+        let epoch = if hides_others { horizon.causal } else { self.watermark.epoch };
+        let watermark = Watermark { epoch, ..self.watermark };
+        // Other owners purge the record a moment later. Its cutoff must not delete a value that is created in between.
+        Verdict::purge_if(versions.iter().all(|v| watermark.covers(v.epoch, v.written.max(v.lineage.cutoff))))
+    }
+
+    fn by_resolver(&mut self, record: &Record, resolver: ResolverHash) -> Verdict {
+        if !record.versions().iter().all(Version::is_tombstone) {
+            return Verdict::Keep;
+        }
+        match *self.probed.entry(resolver).or_insert_with(|| yields_to_later_writes(self.resolve, resolver)) {
+            Some(true) => Verdict::purge_if(record.versions().iter().all(|version| self.is_covered(version))),
+            Some(false) => Verdict::Keep,
+            None => Verdict::Wait,
+        }
+    }
+}

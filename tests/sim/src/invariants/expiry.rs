@@ -1,0 +1,33 @@
+//! Checks that no read returns a value after it has expired by the clocks of all nodes.
+//!
+//! The invariants `visibility`, `siblings` and `data-types` check that no value disappears before it expires.
+
+use super::{Invariant, Verdict};
+use crate::endings::by_value;
+use crate::history::Action;
+use crate::sim_state::SimState;
+
+#[derive(Debug, Default)]
+pub(super) struct Expiry;
+
+impl Invariant for Expiry {
+    fn name(&self) -> &'static str {
+        "expiry"
+    }
+
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        // In a data type, a later operation can extend the lifetime of all earlier operations.
+        if sim.plan.workload.is_typed() {
+            return Ok(());
+        }
+        let expiries = by_value(&sim.history.events, &sim.expiries());
+        for read in &sim.history.events {
+            let Action::Read(shown) = &read.action else { continue };
+            let has_expired = |value: &&u64| expiries.get(value).is_some_and(|expiry| expiry.latest < read.began);
+            if let Some(value) = shown.iter().flatten().find(has_expired) {
+                return Err(format!("of {:?}, {read:?} returns {value}, which has expired", sim.keys[read.key]));
+            }
+        }
+        Ok(())
+    }
+}
