@@ -58,7 +58,8 @@ use core::marker::PhantomData;
 pub struct Context {
     /// The id of the node that runs the update.
     pub node: u64,
-    /// The node's incarnation. It changes each time the node starts, and after the node has lost or dropped records.
+    /// An opaque id of the node's incarnation. It changes each time the node starts, after the node has lost or dropped
+    /// records, and when the value starts empty again.
     pub incarnation: u64,
     /// A sequence number that increases with each update by this node and incarnation. Successive updates of one key
     /// may skip numbers.

@@ -190,3 +190,58 @@ fn the_clock_of_a_closed_epoch_is_kept_while_a_watermark_refers_to_it() {
     let forgotten = confirm(&state, 1, 20);
     refused(&mut state, &forgotten);
 }
+
+fn drained_at(node: u64, epoch: u64, wall_ms: u64) -> Entry {
+    Entry::DrainedAt { node: NodeId(node), incarnation: Incarnation(1), watermark: watermark(epoch, 0), wall_ms }
+}
+
+/// Closes the epoch that is two behind the current one, with these wall clocks of the three members.
+fn close(state: &mut State, walls_ms: [u64; 3]) -> Option<Horizon> {
+    let epoch = state.epoch.0 - 2;
+    must(state, (1..).zip(walls_ms).map(|(node, wall_ms)| drained_at(node, epoch, wall_ms)));
+    state.horizon(Epoch(epoch))
+}
+
+#[test]
+fn no_epoch_has_a_purge_horizon_until_all_members_support_it() {
+    let mut state = formed();
+    refused(&mut state, &drained_at(1, 10, 5_000));
+    must(&mut state, [drained(1, 10, 1), drained(2, 10, 1), drained(3, 10, 1)]);
+    state.level = PURGE_LEVEL;
+    assert!(close(&mut state, [0; 3]).is_some() && state.horizon(Epoch(10)).is_none());
+    assert_eq!([10, 18, 19].map(|epoch| state.had_horizon(Epoch(epoch))), [false, true, true]);
+}
+
+#[test]
+fn values_expire_by_the_slowest_clock_and_a_corrected_clock_moves_the_horizon_back() {
+    let mut state = State { level: PURGE_LEVEL, ..formed() };
+    let mut expired_ms = |walls_ms| {
+        must(&mut state, [Entry::Advance]);
+        close(&mut state, walls_ms).unwrap().expired_ms
+    };
+    assert_eq!(expired_ms([7_900, 9_000, u64::MAX]), 7_000);
+    assert_eq!(expired_ms([900_000; 3]), 900_000);
+    assert_eq!(expired_ms([900_000, 8_000, 900_000]), 8_000);
+}
+
+#[test]
+fn the_causal_horizon_is_two_closings_behind() {
+    let mut state = State { level: PURGE_LEVEL, ..formed() };
+    let mut next = |epochs| {
+        must(&mut state, std::iter::repeat_n(Entry::Advance, epochs));
+        (state.epoch.0 - 2, close(&mut state, [0; 3]).unwrap().causal.0)
+    };
+    assert_eq!([1; 6].map(&mut next), [(19, 0), (20, 0), (21, 0), (22, 0), (23, 19), (24, 20)]);
+    // A long pause is only one closing: a write that began during the pause may still be in progress.
+    assert_eq!([100, 1, 1, 2].map(&mut next), [(124, 22), (125, 22), (126, 24), (128, 124)]);
+}
+
+/// Pins the on-disk encoding of purge horizons, which later releases must still read.
+#[test]
+fn horizons_keep_their_stored_form() {
+    assert_eq!(postcard::to_allocvec(&drained_at(2, 10, 300)).unwrap(), [29, 2, 1, 10, 0, 172, 2]);
+    let mut state = State { level: PURGE_LEVEL, ..formed() };
+    close(&mut state, [1_000; 3]);
+    let stored = [18, 3, 1, 232, 7, 2, 232, 7, 3, 232, 7, 1, 18, 20, 0, 232, 7, 0];
+    assert!(postcard::to_allocvec(&state).unwrap().ends_with(&stored));
+}

@@ -86,6 +86,6 @@ fn held_names_keep_their_stored_form() {
     let held = HeldName { dropped_in: Epoch(300), waits: [NodeId(2), NodeId(5)].into() };
     let state = State { held_names: [("a".into(), held)].into(), ..State::default() };
     let before = postcard::to_allocvec(&State::default()).unwrap();
-    let (_, earlier_fields) = before.split_last().unwrap();
-    assert_eq!(postcard::to_allocvec(&state).unwrap(), [earlier_fields, &[1, 1, b'a', 172, 2, 2, 2, 5]].concat());
+    let (earlier, later) = (&before[..before.len() - 4], &before[before.len() - 3..]);
+    assert_eq!(postcard::to_allocvec(&state).unwrap(), [earlier, &[1, 1, b'a', 172, 2, 2, 2, 5], later].concat());
 }

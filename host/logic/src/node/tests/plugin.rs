@@ -1,6 +1,7 @@
 //! Tests of operations and views on data types.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
+use crate::cluster::{PURGE_LEVEL, State};
 use crate::model::context::Context;
 use crate::model::id::{Incarnation, Key, NodeId};
 use crate::model::record::Record;
@@ -244,17 +245,33 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
 #[test]
 fn plain_requests_and_data_type_requests_each_need_their_kind_of_keyspace() {
     let mut solo = solo();
-    let typed = [
-        Operation::Put { key: tally(), value: Bytes::new() },
-        Operation::Get { key: tally() },
-        Operation::Delete { key: tally() },
-    ];
+    let typed = [Operation::Put { key: tally(), value: Bytes::new() }, Operation::Get { key: tally() }];
     let plain = [
+        Operation::PutState { key: key("k"), state: "a".into() },
         Operation::Apply { key: key("k"), operation: "a".into() },
         Operation::View { key: key("k"), query: Bytes::new() },
     ];
     for (operation, hint) in typed.into_iter().map(|o| (o, "mks apply")).chain(plain.map(|o| (o, "--datatype"))) {
         let Err(OpError::Invalid(text)) = solo.refusal(Request::new(operation)) else { panic!("it must be refused") };
         assert!(text.contains(hint), "{text}");
+    }
+}
+
+#[test]
+fn deletes_lifetimes_and_imports_of_data_types_wait_until_all_members_can_read_them() {
+    let requests = [
+        Request::new(Operation::Delete { key: tally() }),
+        Request::new(Operation::PutState { key: tally(), state: "7/7/7 x".into() }),
+        Request { ttl_ms: Some(1_000), ..apply("a") },
+    ];
+    let mut solo = solo();
+    solo.feed(Input::Supports { peer: N2, level: PURGE_LEVEL });
+    for request in &requests {
+        assert_eq!(solo.refusal(request.clone()), Err(OpError::NotUpgraded { nodes: vec![N3] }));
+    }
+    solo.set_state(&State { level: PURGE_LEVEL, ..formed(3, (3, 2, 2)) });
+    for request in requests {
+        let out = solo.submit(request);
+        assert_eq!(reply(&out), None, "the quorum read has begun");
     }
 }

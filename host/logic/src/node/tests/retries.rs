@@ -7,7 +7,7 @@ use crate::model::record::Record;
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, Outcome};
-use crate::protocol::message::{Message, ReadOutcome, WriteOutcome};
+use crate::protocol::message::{Message, ReadOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::testing::allocated;

@@ -11,7 +11,7 @@ use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica::{hint, merge_writes};
-use crate::testing::{FakeResolver, PARTITION_BITS, job, key, version};
+use crate::testing::{FakeResolver, PARTITION_BITS, TALLIES, job, key, version};
 
 fn limits() -> Limits {
     Limits {
@@ -206,4 +206,33 @@ fn deletes_get_timestamps_above_the_closed_clock_after_clocks_were_set_back() {
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);
+}
+
+#[test]
+fn a_value_that_expires_long_after_its_write_is_purged_two_epochs_after_that() {
+    let mut cluster = running_cluster();
+    let request = Request { ttl_ms: Some(30_000), ..Request::new(Operation::Put { key: key("k"), value: "v".into() }) };
+    cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+    cluster.state.level = PURGE_LEVEL;
+    epochs(&mut cluster, 29);
+    assert_eq!(holders(&cluster, "k"), [1, 2, 3]);
+    cluster.advance(2_000);
+    epochs(&mut cluster, 2);
+    cluster.advance(5_000);
+    assert_eq!(holders(&cluster, "k"), []);
+    assert!(cluster.are_equal());
+}
+
+#[test]
+fn a_write_to_a_data_type_keeps_its_first_epoch_open_while_it_reads() {
+    let limits = Limits { deadline_default_ms: 60_000, ..limits() };
+    let mut cluster = TestCluster::new(&limits);
+    epochs(&mut cluster, 4);
+    let (began, key) = (cluster.state.epoch, crate::model::id::Key { keyspace: TALLIES, ..key("k") });
+    // The other owners never answer the quorum read.
+    cluster.cut_after = 0;
+    let request = Request::new(Operation::Apply { key, operation: "a".into() });
+    cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+    epochs(&mut cluster, 2);
+    assert_eq!(cluster.nodes[&NodeId(1)].0.gc_progress().undrained, Some((began, Undrained::Writes)));
 }
