@@ -9,7 +9,8 @@
 //!
 //! Compaction copies the live entries of the oldest segment to the end of the log, then deletes the segment. It can
 //! drop delete entries, because no older entry exists that could reappear. Compaction starts when more than half of the
-//! log is dead, so each byte is written about twice at most. It starts earlier if the disk is nearly full.
+//! log is dead, so each byte is written about twice at most. It starts earlier if the host calls it urgent: on a
+//! nearly full disk, after many deletes, and at an operator's request.
 
 mod entry;
 mod index;
@@ -147,13 +148,21 @@ impl Bitcask {
     /// Returns the number of dead bytes above which compaction starts. The urgent threshold is lower, at the cost of
     /// writing each byte up to 16 times.
     fn dead_bytes_max(&self, is_urgent: bool) -> u64 {
-        self.live_bytes / if is_urgent { 16 } else { 1 } + 2 * self.segment_bytes
+        if is_urgent {
+            self.live_bytes / 16 + self.segment_bytes / 256
+        } else {
+            self.live_bytes + self.segment_bytes / 2
+        }
     }
 
     /// Compacts about `bytes` bytes of the oldest segment that is not retired, by copying its live entries to the end
     /// of the log.
     fn compact(&mut self, bytes: u32) -> Result<(), Failure> {
         let segment = self.log.first() + self.retired.len() as u32;
+        // Only a closed segment can be compacted, and an idle store would never fill its last segment.
+        if self.log.len() == self.retired.len() + 1 {
+            self.log.close_last()?;
+        }
         let mut reader = self.log.reader(segment, self.compacted_bytes)?;
         let (mut copies, mut keys, mut is_ended) = (Vec::new(), Vec::new(), false);
         while !is_ended && reader.at - self.compacted_bytes < u64::from(bytes) {
@@ -254,8 +263,8 @@ impl StorageEngine for Bitcask {
     }
 
     fn figures(&self) -> Figures {
-        let (dead, max) = (self.dead_bytes(), self.dead_bytes_max(false));
-        // The pressure reaches 1, which blocks writers, when the dead bytes are twice the compaction threshold.
+        let (dead, max) = (self.dead_bytes(), self.live_bytes + 2 * self.segment_bytes);
+        // Writers are throttled when the dead bytes reach the live bytes plus two segments, and blocked at twice that.
         let pressure = if self.is_stuck { 0.0 } else { dead.saturating_sub(max) as f32 / max as f32 };
         Figures { entries: self.tables.iter().map(|table| table.len() as u64).collect(), pressure }
     }
@@ -265,9 +274,7 @@ impl StorageEngine for Bitcask {
             self.log.remove_first()?;
             self.retired.pop_front();
         }
-        // The last segment is still being appended to, so it cannot be compacted.
-        let can_compact = self.log.len() > self.retired.len() + 1;
-        if can_compact && (self.compacted_bytes > 0 || self.dead_bytes() > self.dead_bytes_max(is_urgent)) {
+        if self.compacted_bytes > 0 || self.dead_bytes() > self.dead_bytes_max(is_urgent) {
             if bytes == 0 {
                 // Compaction needs disk space for copies. Do not block writers while it cannot make progress.
                 self.is_stuck = true;
@@ -344,6 +351,22 @@ mod tests {
         for n in 0..100_u8 {
             assert!(engine.get(None, 0, &[n]).is_ok_and(|value| value.is_some()), "{n}");
         }
+    }
+
+    #[test]
+    fn deleted_data_in_the_last_segment_is_reclaimed_without_further_writes() {
+        let disk = Disk::default();
+        let mut engine = Opened::<Bitcask>::open(&disk, &[("segment", "1 MiB")]).expect("a new store");
+        for n in 0..100_u8 {
+            engine.write(&[put(&[n], &[n; 1_000])]).expect("written");
+        }
+        for n in 1..100_u8 {
+            engine.write(&[Change::Delete { table: 0, key: &[n] }]).expect("written");
+        }
+        while engine.maintain(500, true).expect("maintained") {}
+        assert!(bytes(&disk) < 1_100, "{} bytes for one entry", bytes(&disk));
+        let mut engine = open(&disk).expect("reopened");
+        assert_eq!((engine.get(None, 0, &[0]), engine.get(None, 0, &[1])), (Ok(Some(vec![0; 1_000])), Ok(None)));
     }
 
     #[test]

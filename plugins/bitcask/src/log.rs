@@ -95,9 +95,11 @@ impl Log {
         self.lengths.len()
     }
 
-    /// Returns the combined size of all segments except the first `retired`.
+    /// Returns the combined size of all segments except the first `retired`, without their end markers.
     pub(crate) fn bytes_without(&self, retired: usize) -> u64 {
-        self.lengths[retired..].iter().map(|length| u64::from(*length)).sum()
+        let ended = self.lengths.len() - retired - usize::from(!self.is_ended);
+        let bytes: u64 = self.lengths[retired..].iter().map(|length| u64::from(*length)).sum();
+        bytes.saturating_sub((ended * HEAD_BYTES) as u64)
     }
 
     fn last(&self) -> u32 {
@@ -273,17 +275,23 @@ impl Log {
         self.files.sync(&name(self.last())).and_then(|()| self.files.sync_names()).map_err(sync_failed)
     }
 
-    /// Deletes the first segment. Its live entries must already have durable copies in later segments.
-    ///
-    /// Closes the last segment first, because it may contain those copies. Recovery treats corruption in the last
-    /// segment as a torn write and discards the rest, which must not lose old data.
-    pub(crate) fn remove_first(&mut self) -> Result<(), Failure> {
+    /// Closes the last segment and starts a new one, unless the last segment is empty.
+    pub(crate) fn close_last(&mut self) -> Result<(), Failure> {
         if self.length() > 0 {
             self.prepare_append()?;
         }
         if self.length() > 0 {
             self.next_segment()?;
         }
+        Ok(())
+    }
+
+    /// Deletes the first segment. Its live entries must already have durable copies in later segments.
+    ///
+    /// Closes the last segment first, because it may contain those copies. Recovery treats corruption in the last
+    /// segment as a torn write and discards the rest, which must not lose old data.
+    pub(crate) fn remove_first(&mut self) -> Result<(), Failure> {
+        self.close_last()?;
         self.files.create(&first_name(self.first + 1))?;
         self.files.sync_names().map_err(sync_failed)?;
         let retired = self.first;
