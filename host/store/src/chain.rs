@@ -416,6 +416,18 @@ impl<S: Store> Store for Adapted<S> {
         self.store.apply(self.chain.pack(batch)?, durability)
     }
 
+    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.store.apply_deletes(self.chain.pack(batch)?, durability)
+    }
+
+    fn note_garbage(&self, bytes: u64) {
+        self.store.note_garbage(bytes);
+    }
+
+    fn compact(&self) -> u64 {
+        self.store.compact()
+    }
+
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         Box::new(View { view: self.store.snapshot(), chain: &self.chain })
     }

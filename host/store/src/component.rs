@@ -13,6 +13,7 @@
 
 mod directory;
 
+use crate::compaction::{Closing, Compaction, Usage};
 use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
 use crate::files;
@@ -20,11 +21,11 @@ use crate::mutex::lock;
 use crate::space::SpaceMonitor;
 use bytes::Bytes;
 use directory::Directory;
-use mks_logic::port::{Batch, Page, PluginEngine, Read, StartEngine, StoreError, Table, Visit};
+use mks_logic::port::{Batch, FreeSpace, Page, PluginEngine, Read, StartEngine, StoreError, Table, Visit};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,9 @@ use std::time::{Duration, Instant};
 /// (`RETRY`).
 const MAINTAIN_EVERY: Duration = Duration::from_millis(100);
 const MAINTAIN_RETRY: Duration = Duration::from_secs(60);
+
+/// Bytes that the sandbox asks a plugin to process in one call of its maintenance function.
+const MAINTAIN_BYTES: u64 = 1 << 20;
 
 /// A storage engine that runs as a plugin in the sandbox.
 pub(crate) struct Component {
@@ -48,8 +52,9 @@ struct Shared {
     /// The record count and the write backlog that the plugin last reported. `pressure` holds the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
-    is_closed: Mutex<bool>,
-    closing: Condvar,
+    /// Set while a rate-limited compaction calls the plugin's maintenance function. The maintenance thread then pauses.
+    is_compacting: AtomicBool,
+    closing: Closing,
 }
 
 impl Component {
@@ -72,8 +77,8 @@ impl Component {
             files,
             records: AtomicU64::new(0),
             pressure: AtomicU64::new(0),
-            is_closed: Mutex::new(false),
-            closing: Condvar::new(),
+            is_compacting: AtomicBool::new(false),
+            closing: Closing::default(),
         });
         shared.mutate(|_| Ok(()))?;
         let failure = Failure::default();
@@ -85,12 +90,33 @@ impl Component {
             maintenance.map_err(|e| StoreError::Io(format!("its maintenance thread can't be started: {e}")))?;
         Ok(Self { name, directory: directory.to_owned(), shared, maintenance: Some(maintenance), failure })
     }
+
+    /// Runs the plugin's maintenance as if the disk were nearly full, which makes a plugin free all the space it can.
+    fn maintain_urgently(&self, compaction: &Compaction) -> Result<(), StoreError> {
+        // Under constant overwrites a plugin always has more work. So stop after twice the size of its files, plus a
+        // step to delete each file.
+        let files = fs::read_dir(&self.directory).map_or(0, Iterator::count) as u64;
+        for _ in 0..2 * (self.disk_bytes() / MAINTAIN_BYTES + files + 1) {
+            let is_exhausted = compaction.space.level() == FreeSpace::Exhausted;
+            let began = Instant::now();
+            if !self.shared.maintain(if is_exhausted { FreeSpace::Exhausted } else { FreeSpace::Low })? {
+                let full = StoreError::Full("the disk has no space for copies of live data".into());
+                return if is_exhausted { Err(full) } else { Ok(()) };
+            }
+            compaction.advance(MAINTAIN_BYTES);
+            // A step blocks all other calls of the plugin, so leave them at least half of the time.
+            compaction.pause(began.elapsed())?;
+            if self.pressure() <= 0.0 {
+                compaction.throttle(MAINTAIN_BYTES)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Component {
     fn drop(&mut self) {
-        *lock(&self.shared.is_closed) = true;
-        self.shared.closing.notify_all();
+        self.shared.closing.set();
         drop(self.maintenance.take().map(JoinHandle::join));
     }
 }
@@ -99,18 +125,15 @@ impl Drop for Component {
 fn run_maintenance(name: &str, shared: &Shared, space: &SpaceMonitor) -> Result<(), StoreError> {
     let mut pause = MAINTAIN_EVERY;
     loop {
-        let is_closed = lock(&shared.is_closed);
-        let waited = shared.closing.wait_timeout_while(is_closed, pause, |is_closed| !*is_closed);
-        if *waited.unwrap_or_else(PoisonError::into_inner).0 {
+        if shared.closing.wait(pause) {
             return Ok(());
         }
-        let began = Instant::now();
-        let maintained = shared.mutate(|plugin| plugin.maintain(space.level()));
-        // Check the host's own record of failed fsyncs, because the plugin may have ignored the error.
-        if shared.files.has_failed() {
-            return Err(StoreError::Fatal("an fsync has failed".into()));
+        if shared.is_compacting.load(Ordering::Relaxed) {
+            pause = MAINTAIN_EVERY;
+            continue;
         }
-        pause = match maintained {
+        let began = Instant::now();
+        pause = match shared.maintain(space.level()) {
             Err(fatal @ StoreError::Fatal(_)) => return Err(fatal),
             Ok(true) => began.elapsed(),
             Ok(false) => MAINTAIN_EVERY,
@@ -138,6 +161,16 @@ impl Shared {
         self.records.store(records, Ordering::Relaxed);
         self.pressure.store(pressure.to_bits(), Ordering::Relaxed);
         answer
+    }
+
+    /// Runs one step of the plugin's background work. Returns whether more work is left.
+    fn maintain(&self, free: FreeSpace) -> Result<bool, StoreError> {
+        let maintained = self.mutate(|plugin| plugin.maintain(free));
+        // Check the host's own record of failed fsyncs, because the plugin may have ignored the error.
+        if self.files.has_failed() {
+            return Err(StoreError::Fatal("an fsync has failed".into()));
+        }
+        maintained
     }
 
     fn snapshot_view(&self) -> View<'_> {
@@ -226,5 +259,23 @@ impl Engine for Component {
 
     fn disk_bytes(&self) -> u64 {
         files::bytes_of(&self.directory, None)
+    }
+
+    fn usage(&self, table: Table) -> Usage {
+        // A plugin reports neither tombstones nor the sizes of its tables, so all its files count as records.
+        Usage { bytes: if table == Table::Records { self.disk_bytes() } else { 0 }, ..Usage::default() }
+    }
+
+    fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
+        if compaction.plan.tables.is_empty() {
+            return Ok(());
+        }
+        self.shared.is_compacting.store(true, Ordering::Relaxed);
+        let outcome = self.maintain_urgently(compaction);
+        self.shared.is_compacting.store(false, Ordering::Relaxed);
+        if let Err(StoreError::Fatal(why)) = &outcome {
+            self.failure.set(why.clone());
+        }
+        outcome
     }
 }

@@ -1,7 +1,9 @@
 //! The trait that every storage engine implements, and the limits on keys and values that apply to all engines.
 
+use crate::compaction::{Compaction, Usage};
 use bytes::Bytes;
-use mks_logic::port::{Batch, Change, Read, StoreError};
+use mks_logic::port::{Batch, Change, Read, StoreError, Table};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -70,6 +72,20 @@ pub(crate) trait Engine: Read + Send + Sync {
     fn records_estimate(&self) -> u64;
 
     fn disk_bytes(&self) -> u64;
+
+    /// Measures one table. The call may take milliseconds.
+    fn usage(&self, table: Table) -> Usage;
+
+    /// Frees the space of the data that was deleted before this call. Reads and writes continue meanwhile.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] if the disk has no space for the output. Other errors if the store closes or the engine
+    /// fails. Some space may have been freed.
+    fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError>;
+
+    /// Makes a running [`Self::compact`] return soon, if the engine can't poll for the closing of the store. The engine
+    /// gets no writes afterwards.
+    fn interrupt_compaction(&self) {}
 }
 
 /// Blocks until the engine's write backlog is small. This throttles migrations and the shadow (mirror) engine, which

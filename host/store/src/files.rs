@@ -1,14 +1,22 @@
 //! File system helpers: durable creation of directories, disk usage, and the lock file of a store.
 
+use crate::mutex::lock;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// How long [`Lock::take`] retries while the lock file is held.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(20);
+
+/// The unit in which the operating system reports the allocated size of a file, bytes.
+const BLOCK_BYTES: u64 = 512;
+
+/// A measured directory size is reused for this many times the duration of the measurement.
+const REUSE_FACTOR: u32 = 100;
 
 /// Makes the entries of `directory` durable with an fsync.
 pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
@@ -44,7 +52,6 @@ pub(crate) fn make_directories(directory: &Path) -> io::Result<()> {
 /// Disk usage of the files in `directory`, optionally only of those with `extension`, bytes. Unreadable entries count
 /// as 0.
 pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
-    const BLOCK_BYTES: u64 = 512;
     let Ok(entries) = fs::read_dir(directory) else { return 0 };
     entries
         .flatten()
@@ -54,6 +61,46 @@ pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
         .filter_map(|entry| entry.metadata().ok())
         .map(|metadata| metadata.blocks() * BLOCK_BYTES)
         .sum()
+}
+
+/// Disk usage of a file, or of a directory with all its contents, as `du` reports it, bytes. Unreadable entries count
+/// as 0.
+pub(crate) fn allocated_bytes(path: &Path) -> u64 {
+    let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
+    let entries = metadata.is_dir().then(|| fs::read_dir(path).ok()).flatten().into_iter().flatten().flatten();
+    metadata.blocks() * BLOCK_BYTES + entries.map(|entry| allocated_bytes(&entry.path())).sum::<u64>()
+}
+
+/// The cached disk usage of a directory. Measuring takes at most 1 % of the time, however many files there are.
+#[derive(Debug)]
+pub(crate) struct DirectorySize {
+    directory: PathBuf,
+    last: Mutex<Option<Measured>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measured {
+    bytes: u64,
+    generation: u64,
+    expires: Instant,
+}
+
+impl DirectorySize {
+    pub(crate) fn new(directory: &Path) -> Self {
+        // Resolve symbolic links here, because the measurement follows none.
+        Self { directory: directory.canonicalize().unwrap_or_else(|_| directory.to_owned()), last: Mutex::new(None) }
+    }
+
+    /// Returns the disk usage in bytes. A `generation` other than that of the previous call forces a new measurement.
+    pub(crate) fn bytes(&self, generation: u64) -> u64 {
+        let (mut last, began) = (lock(&self.last), Instant::now());
+        if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {
+            return fresh.bytes;
+        }
+        let bytes = allocated_bytes(&self.directory);
+        *last = Some(Measured { bytes, generation, expires: began + began.elapsed() * REUSE_FACTOR });
+        bytes
+    }
 }
 
 /// An exclusive lock on a store's directory. It is released on drop, or by the kernel when the process dies.

@@ -12,6 +12,7 @@
 //! - fjall writes and deletes whole table files at once, and may leave level 0 full: see [`maintenance`].
 //! - A journal is only deleted after all keyspaces have flushed its entries. A size limit forces idle keyspaces to
 //!   flush.
+//! - fjall compacts and deletes files only in response to writes: see [`rewrite`].
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
 //! - Key-value separation (as in WiscKey and Badger) is disabled. Overwritten values are only freed by a compaction of
 //!   all table files that refer to their blob file. With many table files, that compaction never happens.
@@ -20,9 +21,11 @@ mod compactor;
 mod maintenance;
 mod journal;
 mod journal_sync;
+mod rewrite;
 mod trash;
 mod write_back;
 
+use crate::compaction::{Compaction, Usage};
 use crate::effects::{Effects, collapse};
 use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
@@ -38,6 +41,7 @@ use fjall::{
 use journal_sync::JournalSync;
 use maintenance::Maintenance;
 use mks_logic::port::{Batch, Read, StoreError, Table, Visit};
+use rewrite::Rewrite;
 use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -86,6 +90,8 @@ pub(crate) struct Fjall {
     database: Database,
     directory: PathBuf,
     memtable_bytes: u64,
+    /// Target size of an SSTable, bytes.
+    table_bytes: u64,
 }
 
 #[derive(Clone)]
@@ -162,6 +168,7 @@ impl Fjall {
             database,
             directory: directory.to_owned(),
             memtable_bytes: options.memtable(),
+            table_bytes: table_bytes(options),
         })
     }
 
@@ -384,5 +391,13 @@ impl Engine for Fjall {
     fn disk_bytes(&self) -> u64 {
         let trees: u64 = Table::ALL.into_iter().map(|table| self.tables.of(table).disk_space()).sum();
         trees + files::bytes_of(&self.directory, Some("jnl"))
+    }
+
+    fn usage(&self, table: Table) -> Usage {
+        rewrite::usage(self.tables.of(table))
+    }
+
+    fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
+        Rewrite { fjall: self, compaction }.run()
     }
 }

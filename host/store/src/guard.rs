@@ -2,14 +2,17 @@
 
 use crate::beacons::{BEACON_EVERY, Beacons};
 use crate::engine::{Engine, KEYS_END, batch_bytes};
-use crate::files::Lock;
+use crate::files::{DirectorySize, Lock};
 use crate::mutex::lock;
+use crate::reclaim::Reclaimer;
 use crate::shadow::{Shadow, ShadowSetup};
 use crate::space::{SpaceClass, SpaceMonitor};
 use crate::throttle::Throttle;
 use crate::writer_state::WriterState;
 use bytes::Bytes;
-use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
+use mks_logic::port::{
+    Batch, Change, Durability, FreeSpace, Read, ReclaimStats, Store, StoreError, StoreStats, Table, Visit,
+};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::sleep;
@@ -28,18 +31,21 @@ const STALL_POLL: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub(crate) beacons: Beacons,
-    pub(crate) space: SpaceMonitor,
+    pub(crate) space: Arc<SpaceMonitor>,
+    pub(crate) size: DirectorySize,
+    pub(crate) reclaim_bytes_per_second: u64,
     /// The lock on the store's directory, held until the engine is closed.
     pub(crate) _lock: Lock,
 }
 
 /// Implements [`Store`] on top of an engine, and adds the behaviour that all engines share.
 pub(crate) struct Guard {
-    // Fields drop in order: the engine must close its files before `disk` releases the directory lock.
+    // Fields drop in order: compactions must end, and the engine must close its files, before `disk` releases the
+    // directory lock.
+    reclaimer: Reclaimer,
     engine: Arc<dyn Engine>,
     disk: Option<Disk>,
-    /// The shadow (mirror) engine, if any. Dropping the store stops the shadow, because the shadow's thread would keep
-    /// `engine` and `write_lock` alive.
+    /// The mirror engine, if any. Stopped on drop, as its thread holds references to `engine` and `write_lock`.
     shadow: Option<Shadow>,
     health: Health,
     write_lock: Arc<Mutex<WriterState>>,
@@ -114,7 +120,10 @@ impl Guard {
     pub(crate) fn new(engine: Arc<dyn Engine>, disk: Option<Disk>, shadow_setup: Option<ShadowSetup>) -> Self {
         let write_lock =
             Arc::new(Mutex::new(WriterState { throttle: Throttle::default(), last_beacon: Instant::now() }));
+        let space = disk.as_ref().map(|disk| Arc::clone(&disk.space));
+        let bytes_per_second = disk.as_ref().map_or(0, |disk| disk.reclaim_bytes_per_second);
         Self {
+            reclaimer: Reclaimer::start(Arc::clone(&engine), space, bytes_per_second),
             shadow: shadow_setup
                 .map(|shadow_setup| Shadow::start(shadow_setup, Arc::clone(&engine), Arc::clone(&write_lock))),
             engine,
@@ -137,6 +146,25 @@ impl Guard {
             self.health.failed_write(&failure, self.disk.as_ref());
         }
         self.health.check()
+    }
+
+    /// Applies `batch` if the disk has space for it. Records and hints in the batch count as writes of `data_class`.
+    fn apply_as(&self, batch: Batch, durability: Durability, data_class: SpaceClass) -> Result<(), StoreError> {
+        self.health.check_write(self.disk.as_ref())?;
+        let bytes = batch_bytes(&batch)?;
+        let batches = if batch.is_empty() {
+            self.written.load(Ordering::Acquire)
+        } else {
+            if let Some(disk) = &self.disk {
+                let class = batch.iter().map(space_class).max().unwrap_or(SpaceClass::Essential);
+                disk.space.admit(bytes, class.min(data_class))?;
+            }
+            self.write(batch, bytes)?
+        };
+        match durability {
+            Durability::Os => Ok(()),
+            Durability::Sync => self.sync(batches),
+        }
     }
 
     /// Applies one batch, and returns the number of batches applied so far.
@@ -270,20 +298,25 @@ impl Read for Guard {
 
 impl Store for Guard {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.health.check_write(self.disk.as_ref())?;
-        let bytes = batch_bytes(&batch)?;
-        let batches = if batch.is_empty() {
-            self.written.load(Ordering::Acquire)
-        } else {
-            if let Some(disk) = &self.disk {
-                disk.space.admit(bytes, batch.iter().map(space_class).max().unwrap_or(SpaceClass::Essential))?;
-            }
-            self.write(batch, bytes)?
-        };
-        match durability {
-            Durability::Os => Ok(()),
-            Durability::Sync => self.sync(batches),
+        self.apply_as(batch, durability, SpaceClass::Data)
+    }
+
+    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.apply_as(batch, durability, SpaceClass::Cleanup)
+    }
+
+    fn note_garbage(&self, bytes: u64) {
+        self.reclaimer.note_garbage(bytes);
+        if let Some(shadow) = &self.shadow {
+            shadow.note_garbage(bytes);
         }
+    }
+
+    fn compact(&self) -> u64 {
+        if let Some(shadow) = &self.shadow {
+            shadow.request_compaction();
+        }
+        self.reclaimer.request()
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
@@ -292,17 +325,19 @@ impl Store for Guard {
     }
 
     fn stats(&self) -> StoreStats {
+        let reclaim = self.reclaimer.stats();
+        let disk_bytes = self.disk.as_ref().map_or(0, |disk| disk.size.bytes(reclaim.compactions));
         StoreStats {
             engine: self.engine.name(),
             records_estimate: self.engine.records_estimate(),
-            disk_bytes: self.engine.disk_bytes(),
+            disk_bytes,
             free: self.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.space.level()),
             disk: self.disk.as_ref().and_then(|disk| disk.space.disk_space()),
             batches: self.written.load(Ordering::Relaxed),
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             stall_us: self.stall_us.load(Ordering::Relaxed),
             shadow: self.shadow.as_ref().map(Shadow::stats),
-            reclaim: mks_logic::port::ReclaimStats::default(),
+            reclaim: ReclaimStats { garbage_bytes: reclaim.garbage_bytes.min(disk_bytes), ..reclaim },
         }
     }
 }
@@ -352,7 +387,8 @@ mod tests {
             panic!("a new lock")
         };
         let beacons = Beacons::open(&directory.join("floor")).unwrap();
-        Disk { beacons, space: SpaceMonitor::new(directory.to_owned(), reserve), _lock: lock }
+        let space = Arc::new(SpaceMonitor::new(directory.to_owned(), reserve));
+        Disk { beacons, space, size: DirectorySize::new(directory), reclaim_bytes_per_second: 1, _lock: lock }
     }
 
     #[test]

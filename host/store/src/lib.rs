@@ -9,6 +9,7 @@
 //! - A full disk is reported before the engine runs out of space.
 //! - Waiting writers share one fsync (group commit).
 //! - Writers are throttled gradually before the engine would stall them.
+//! - The space of deleted data returns to the file system without further writes.
 //!
 //! [`Adapters`] can transform values between the caller and the guard. A shadow engine ([`ShadowOptions`]) can receive
 //! a copy of every batch, and is compared with the primary engine.
@@ -20,14 +21,16 @@
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
-mod engine;
 mod mutex;
+mod space;
+mod compaction;
+mod engine;
 mod failure;
 mod throttle;
 mod writer_state;
 mod files;
 mod beacons;
-mod space;
+mod reclaim;
 mod compare;
 mod options;
 mod chain;

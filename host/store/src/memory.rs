@@ -1,5 +1,6 @@
 //! An in-memory storage engine without persistence, based on sorted maps.
 
+use crate::compaction::{Compaction, Usage};
 use crate::engine::{self, Engine};
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Read, StoreError, Table, Visit};
@@ -131,5 +132,14 @@ impl Engine for Memory {
 
     fn disk_bytes(&self) -> u64 {
         0
+    }
+
+    fn usage(&self, _: Table) -> Usage {
+        Usage::default()
+    }
+
+    fn compact(&self, _: &Arc<Compaction>) -> Result<(), StoreError> {
+        // A delete frees its memory at once.
+        Ok(())
     }
 }

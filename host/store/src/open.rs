@@ -5,7 +5,7 @@ use crate::chain::{Adapted, Chain};
 use crate::directory::{Marker, StoreDirectory, reserve};
 use crate::engine::Engine as Native;
 use crate::error::{OpenError, missing_engine};
-use crate::files;
+use crate::files::{self, DirectorySize};
 use crate::guard::{Disk, Guard};
 use crate::memory::Memory;
 use crate::options::{Engine, Options};
@@ -54,8 +54,14 @@ pub fn open_with_progress(
     let lock = home.lock()?;
     let Ready { engine, beacons, reserve, .. } = ready(&home, asked, on_progress)?;
     let shadow_setup = shadow::prepare(&home, asked, &beacons, reserve)?;
-    let space = SpaceMonitor::new(home.live(), reserve);
-    Ok(adapted(Guard::new(engine.into(), Some(Disk { beacons, space, _lock: lock }), shadow_setup), asked.chain()))
+    let disk = Disk {
+        beacons,
+        space: Arc::new(SpaceMonitor::new(home.live(), reserve)),
+        size: DirectorySize::new(home.directory),
+        reclaim_bytes_per_second: options.reclaim_bytes_per_second,
+        _lock: lock,
+    };
+    Ok(adapted(Guard::new(engine.into(), Some(disk), shadow_setup), asked.chain()))
 }
 
 /// Migrates the store to the configured engine and adapters, and closes it. Returns `None` if no migration is needed.

@@ -138,12 +138,15 @@ pub struct Options {
     /// Free space that must remain on the disk. Flushes and compactions need it, and no engine survives a full disk
     /// during one.
     ///
-    /// Below the reserve, records and hints are rejected with `Full`. Below half of it, only writes to the epoch log
-    /// and the node's metadata are accepted, down to 1/64 of it.
+    /// Below the reserve, records and hints are rejected with `Full`, but deletes are accepted. Below half of it, only
+    /// writes to the epoch log and the node's metadata are accepted, down to 1/64 of it.
     ///
     /// fjall raises the reserve to what its compactions may need: 48 times `memtable_bytes`, at most 1.5 GiB. 0
     /// disables the reserve for all engines, and is meant for tests.
     pub reserve_bytes: u64,
+    /// Rate limit of the compactions that free the space of deleted data. It is lifted while the disk has less free
+    /// space than the reserve.
+    pub reclaim_bytes_per_second: u64,
     /// A second (shadow) engine, which mirrors every write and is compared with the primary engine. With `None`, the
     /// files of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
     pub shadow: Option<Box<ShadowOptions>>,
@@ -191,6 +194,7 @@ impl Default for Options {
             workers: 2,
             compression: true,
             reserve_bytes: 768 << 20,
+            reclaim_bytes_per_second: 32 << 20,
             shadow: None,
             components: Components::default(),
         }

@@ -3,16 +3,20 @@
 //! RocksDB throttles writers before it stalls them, syncs its directories, and recovers its write-ahead log (WAL) after
 //! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
+use crate::compaction::{Compaction, Usage};
 use crate::engine::{self, Engine, OpenMode};
 use crate::files;
 use crate::options::Options;
 use bytes::Bytes;
-use mks_logic::port::{Batch, Change, Read, StoreError, Table, Visit};
+use mks_logic::port::{Batch, Change, FreeSpace, Read, StoreError, Table, Visit};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
-    DBRawIterator, DBRecoveryMode, ErrorKind, ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DB, DBCompressionType, DBRawIterator, DBRecoveryMode, ErrorKind, LiveFile, ReadOptions, WriteBatch,
+    WriteOptions,
 };
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Limit of the total size of the WAL files, bytes. It bounds the replay at startup.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
@@ -25,6 +29,14 @@ const MEMTABLES_MAX: i32 = 4;
 
 /// Target size of SST files and blob files, bytes.
 const FILE_BYTES: u64 = 64 << 20;
+
+/// RocksDB's default limit of the input of one compaction, bytes.
+const COMPACTION_BYTES: u64 = 25 * FILE_BYTES;
+
+/// Size at which RocksDB rewrites its manifest, which grows with each flush and compaction, bytes.
+const MANIFEST_BYTES_MAX: usize = 4 << 20;
+/// Disk space for the manifest is preallocated in steps of this many bytes.
+const MANIFEST_STEP_BYTES: usize = 256 << 10;
 
 /// Files are written back in steps of this many bytes, so that an fsync never has much to write.
 const WRITE_BACK_BYTES: u64 = 512 << 10;
@@ -59,6 +71,75 @@ impl Rocks {
 
     fn property(&self, table: Table, name: &str) -> u64 {
         self.database.property_int_value_cf(self.family(table), name).ok().flatten().unwrap_or(0)
+    }
+
+    fn files(&self, table: Table) -> Result<Vec<LiveFile>, StoreError> {
+        let files = self.database.live_files().map_err(|e| read_error(&e))?;
+        Ok(files.into_iter().filter(|file| file.column_family_name == table.name()).collect())
+    }
+
+    /// Sets the input limit of one compaction, and the share of the oldest blob files that compactions rewrite.
+    fn set_limits(&self, table: Table, compaction_bytes: u64, blob_share: &str) -> Result<(), StoreError> {
+        let bytes = compaction_bytes.to_string();
+        let options = [("max_compaction_bytes", bytes.as_str()), ("blob_garbage_collection_age_cutoff", blob_share)];
+        self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
+    }
+
+    /// Compacts all files of `table` within the disk budget. Returns their size before, in bytes.
+    fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<u64, StoreError> {
+        let (bytes, budget) = (self.usage(table).bytes, compaction.space.compaction_budget()?);
+        // RocksDB may exceed its input limit, because it takes whole files. So the limit is half of the budget.
+        let step_bytes = (budget / 2).clamp(FILE_BYTES, COMPACTION_BYTES);
+        let output_bytes = compaction.output_bytes(self, table, bytes.min(2 * step_bytes))?;
+        // A blob file is deleted only after all key ranges are compacted, so rewriting all needs space for all.
+        let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
+        let rewrites_blobs = blob_bytes > 0 && compaction.output_bytes(self, table, bytes).is_ok();
+        let has_limits = bytes > step_bytes || rewrites_blobs;
+        if has_limits {
+            self.set_limits(table, step_bytes, if rewrites_blobs { "1.0" } else { "0.25" })?;
+        }
+        compaction.space.set_aside(output_bytes);
+        let compacted = self.compact_ranges(table, compaction, blob_bytes);
+        compaction.space.set_aside(0);
+        if has_limits {
+            self.set_limits(table, COMPACTION_BYTES, "0.25")?;
+        }
+        compacted.map(|()| bytes)
+    }
+
+    /// Compacts `table` in key ranges of about one file each, and pauses after each range for the rate limit.
+    fn compact_ranges(&self, table: Table, compaction: &Compaction, blob_bytes: u64) -> Result<(), StoreError> {
+        let mut how = CompactOptions::default();
+        how.set_exclusive_manual_compaction(false);
+        how.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        let files = self.files(table)?;
+        let deepest = files.iter().map(|file| file.level).max();
+        let mut ends: Vec<_> =
+            files.iter().filter(|file| Some(file.level) == deepest).filter_map(|file| file.end_key.clone()).collect();
+        ends.sort_unstable();
+        ends.pop();
+        let file_bytes: u64 = files.iter().map(|file| file.size as u64).sum();
+        let range_bytes = (file_bytes + blob_bytes) / (ends.len() as u64 + 1);
+        let errors = self.property(table, "rocksdb.background-errors");
+        let mut start = None;
+        for end in ends.into_iter().map(Some).chain([None]) {
+            check_space(compaction)?;
+            let before = self.property(table, "rocksdb.live-sst-files-size");
+            self.database.compact_range_cf_opt(self.family(table), start.as_ref(), end.as_ref(), &how);
+            // The call returns no status, so failures show only in this counter.
+            if self.property(table, "rocksdb.background-errors") > errors {
+                return Err(StoreError::Io(format!(
+                    "RocksDB's file LOG in {} has the cause",
+                    self.directory.display()
+                )));
+            }
+            compaction.advance(range_bytes);
+            let freed = before.saturating_sub(self.property(table, "rocksdb.live-sst-files-size"));
+            compaction.throttle(range_bytes.saturating_sub(freed))?;
+            // Both bounds are inclusive, so the next range starts at the key after `end`.
+            start = end.map(|end| [&end[..], &[0]].concat());
+        }
+        Ok(())
     }
 
     fn read(&self, table: Table, key: &[u8], how: &ReadOptions) -> Result<Option<Bytes>, StoreError> {
@@ -107,6 +188,14 @@ impl Rocks {
     }
 }
 
+/// Fails if the store is closing, or if the disk is too full for any flush or compaction.
+fn check_space(compaction: &Compaction) -> Result<(), StoreError> {
+    if compaction.space.level() == FreeSpace::Exhausted {
+        return Err(StoreError::Full("the disk has no space for the output of a compaction".into()));
+    }
+    compaction.pause(Duration::ZERO)
+}
+
 fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     // A WAL that is truncated between two records looks complete, and the next WAL would be replayed after the gap.
     // With `track_and_verify_wals`, each WAL records where its predecessor ended.
@@ -126,6 +215,8 @@ fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
     database.set_wal_bytes_per_sync(WRITE_BACK_BYTES);
     database.set_keep_log_file_num(INFO_LOGS_MAX);
     database.set_max_log_file_size(INFO_LOG_BYTES_MAX);
+    database.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
+    database.set_manifest_preallocation_size(MANIFEST_STEP_BYTES);
     database.set_stats_dump_period_sec(0);
     database.set_stats_persist_period_sec(0);
     database
@@ -260,5 +351,31 @@ impl Engine for Rocks {
 
     fn disk_bytes(&self) -> u64 {
         ["sst", "blob", "log"].into_iter().map(|extension| files::bytes_of(&self.directory, Some(extension))).sum()
+    }
+
+    fn usage(&self, table: Table) -> Usage {
+        let files = self.files(table).unwrap_or_default();
+        let sum = |count: fn(&LiveFile) -> u64, memtable| {
+            files.iter().map(count).sum::<u64>() + self.property(table, memtable)
+        };
+        Usage {
+            bytes: sum(|file| file.size as u64, "rocksdb.cur-size-active-mem-table")
+                + self.property(table, "rocksdb.total-blob-file-size"),
+            entries: sum(|file| file.num_entries, "rocksdb.num-entries-active-mem-table"),
+            tombstones: sum(|file| file.num_deletions, "rocksdb.num-deletes-active-mem-table"),
+        }
+    }
+
+    fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
+        check_space(compaction)?;
+        // RocksDB deletes its WAL files once all column families are flushed.
+        for table in Table::ALL {
+            self.database.flush_cf(self.family(table)).map_err(|e| read_error(&e))?;
+        }
+        compaction.each_table(|table| self.rewrite(table, compaction))
+    }
+
+    fn interrupt_compaction(&self) {
+        self.database.cancel_all_background_work(false);
     }
 }

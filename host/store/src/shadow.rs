@@ -28,7 +28,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::mem;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -51,6 +51,7 @@ pub(crate) struct ShadowSetup {
     directory: PathBuf,
     options: ShadowOptions,
     adapters: Adapters,
+    reclaim_bytes_per_second: u64,
     /// Bytes that the shadow (mirror) engine leaves free on the disk. This is twice the primary's reserve, so the
     /// shadow stops well before client writes fail for lack of space.
     reserve_bytes: u64,
@@ -85,6 +86,7 @@ pub(crate) fn prepare(
         && Marker::read(&shadow_home, &shadow_home.live()).is_ok_and(|marker| marker.stack == stack);
     Ok(Some(ShadowSetup {
         options: options.clone(),
+        reclaim_bytes_per_second: asked.options.reclaim_bytes_per_second,
         adapters: asked.adapters.clone(),
         reserve_bytes: reserve.saturating_mul(2),
         in_sync,
@@ -176,6 +178,15 @@ impl Shadow {
         }
     }
 
+    pub(crate) fn note_garbage(&self, bytes: u64) {
+        self.shared.garbage_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Requests a full compaction of the shadow engine. The store does not wait for it.
+    pub(crate) fn request_compaction(&self) {
+        self.shared.is_compaction_requested.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn stats(&self) -> ShadowStats {
         let mut stats = lock(&self.shared.stats).clone();
         let queue = lock(&self.shared.queue);
@@ -213,6 +224,9 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     is_active: AtomicBool,
+    /// Deleted bytes that the caller has reported, and that the shadow's thread has not passed to its engine yet.
+    garbage_bytes: AtomicU64,
+    is_compaction_requested: AtomicBool,
     stats: Mutex<ShadowStats>,
 }
 
@@ -233,6 +247,8 @@ impl Shared {
             queue: Mutex::default(),
             more: Condvar::new(),
             is_active: AtomicBool::new(true),
+            garbage_bytes: AtomicU64::new(0),
+            is_compaction_requested: AtomicBool::new(false),
             stats: Mutex::new(ShadowStats { engine, ..ShadowStats::default() }),
         }
     }

@@ -19,8 +19,8 @@ pub(crate) enum SpaceClass {
     /// of the reserved disk space. The last 1/64 prevents a partial write, which would make the engine reject all
     /// writes.
     Essential,
-    /// Writes that are needed to free space, such as dropping a moved partition or purging tombstones. They may use
-    /// half of the reserved disk space.
+    /// Writes that are needed to free space, such as deletes, dropping a moved partition or purging tombstones. They
+    /// may use half of the reserved disk space.
     Cleanup,
     /// Writes of records and hints. They may not use the reserved disk space.
     Data,
@@ -37,13 +37,16 @@ pub(crate) struct SpaceMonitor {
     unchecked_bytes: AtomicU64,
     /// Whether free disk space was below the reserved amount at the last check.
     short: AtomicBool,
+    /// Client writes must leave this many bytes free for the output of a running compaction.
+    set_aside: AtomicU64,
 }
 
 impl SpaceMonitor {
     /// Keeps `reserve` bytes free on the file system of `directory`.
     pub(crate) fn new(directory: PathBuf, reserve: u64) -> Self {
         let (checked_ms, unchecked_bytes) = (AtomicU64::new(0), AtomicU64::new(CHECK_EVERY_BYTES));
-        Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short: AtomicBool::new(false) }
+        let (short, set_aside) = (AtomicBool::new(false), AtomicU64::new(0));
+        Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short, set_aside }
     }
 
     /// Checks that the disk has enough free space for a batch of this size and class.
@@ -60,19 +63,40 @@ impl SpaceMonitor {
         self.unchecked_bytes.store(0, Ordering::Relaxed);
         self.checked_ms.store(now_ms, Ordering::Relaxed);
         let free = self.free()?;
-        self.short.store(free < self.reserve, Ordering::Relaxed);
+        let reserve = self.reserve.max(self.set_aside.load(Ordering::Relaxed).saturating_add(self.reserve / 4));
+        self.short.store(free < reserve, Ordering::Relaxed);
         let needed = match class {
-            SpaceClass::Data => self.reserve,
+            SpaceClass::Data => reserve,
             SpaceClass::Cleanup => self.reserve / 2,
             SpaceClass::Essential => self.reserve / 64,
         };
         if free < needed {
-            let (reserve, directory) = (self.reserve, self.directory.display());
+            let directory = self.directory.display();
             return Err(StoreError::Full(format!(
                 "{free} bytes are free in {directory}, and the store needs a reserve of {reserve}"
             )));
         }
         Ok(())
+    }
+
+    /// Returns the bytes that a compaction may write before it deletes its input. That is half of the free space above
+    /// the reserve, or the reserve except for its last quarter, whichever is more.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`] if the free space can't be read.
+    pub(crate) fn compaction_budget(&self) -> Result<u64, StoreError> {
+        let free = self.free()?;
+        Ok((free.saturating_sub(self.reserve) / 2).max(free.min(self.reserve).saturating_sub(self.reserve / 4)))
+    }
+
+    /// Keeps client writes from taking the `bytes` that a compaction is about to write. Replaces the previous amount.
+    pub(crate) fn set_aside(&self, bytes: u64) {
+        self.set_aside.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Reduces the space that is set aside for a compaction, which has written `bytes`.
+    pub(crate) fn use_set_aside(&self, bytes: u64) {
+        self.set_aside(self.set_aside.load(Ordering::Relaxed).saturating_sub(bytes));
     }
 
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.

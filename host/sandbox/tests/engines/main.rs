@@ -17,6 +17,8 @@ mod power;
 #[cfg(target_os = "linux")]
 #[path = "../../../store/tests/store/power_disk.rs"]
 mod power_disk;
+#[path = "../../../store/tests/store/reclaim.rs"]
+mod reclaim;
 #[path = "../../../store/tests/store/shadow.rs"]
 mod shadow;
 #[path = "../../../store/tests/store/skip.rs"]

@@ -5,13 +5,17 @@
 
 use super::{catch_corruption, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
+use lsm_tree::compaction::{CompactionStrategy, PullDown};
 use mks_logic::port::StoreError;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// Interval between checks of the LSM tree's level 0: while a compaction is due (`BUSY`), and otherwise (`IDLE`).
+/// Sorted runs in level 0 at which they are merged into level 1, if a long merge occupies their usual target level.
+const RUNS_DIVERTED: usize = 6;
+/// Interval at which level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
@@ -19,24 +23,33 @@ const IDLE_PERIOD: Duration = Duration::from_millis(250);
 ///
 /// A failed compaction is fatal, because fjall's file `current` may then point to a manifest that the next flush
 /// overwrites.
-pub(super) fn run(database: &Database, keyspaces: &[Keyspace], stopped: &Receiver<()>) -> Result<(), StoreError> {
+pub(super) fn run(
+    database: &Database,
+    keyspaces: &[Keyspace],
+    is_merging: &dyn Fn() -> bool,
+    stopped: &Receiver<()>,
+) -> Result<(), StoreError> {
     let mut period = IDLE_PERIOD;
     while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
         let fullest = keyspaces.iter().max_by_key(|keyspace| keyspace.tree.l0_run_count());
         period = match fullest.filter(|keyspace| keyspace.tree.l0_run_count() >= RUNS) {
             None => IDLE_PERIOD,
             Some(_) if database.active_compactions() > 0 => BUSY_PERIOD,
-            Some(keyspace) => compact(database, keyspace).map(|()| BUSY_PERIOD)?,
+            Some(keyspace) if is_merging() && keyspace.tree.l0_run_count() >= RUNS_DIVERTED => {
+                compact(database, keyspace, Arc::new(PullDown(0, 1))).map(|()| BUSY_PERIOD)?
+            }
+            Some(keyspace) => {
+                compact(database, keyspace, keyspace.config.compaction_strategy.clone()).map(|()| BUSY_PERIOD)?
+            }
         };
     }
     Ok(())
 }
 
 /// Runs one compaction of `keyspace` in the same way as a worker of fjall.
-fn compact(database: &Database, keyspace: &Keyspace) -> Result<(), StoreError> {
+fn compact(database: &Database, keyspace: &Keyspace, strategy: Arc<dyn CompactionStrategy>) -> Result<(), StoreError> {
     // This call returns an error if one of fjall's background threads has failed.
     database.persist(PersistMode::Buffer).map_err(|error| read_error(&error))?;
-    let strategy = keyspace.config.compaction_strategy.clone();
     let gc_seqno = database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
     catch_corruption(|| keyspace.tree.compact(strategy, gc_seqno).map_err(|error| read_error(&error.into())))
 }
@@ -65,7 +78,7 @@ mod tests {
         let (database, keyspace) = with_full_level_0(directory.path());
         std::fs::rename(keyspace.path().join("tables"), directory.path().join("lost")).unwrap();
         let (_running, stopped) = channel();
-        assert!(run(&database, &[keyspace], &stopped).is_err());
+        assert!(run(&database, &[keyspace], &|| false, &stopped).is_err());
     }
 
     #[test]
@@ -75,7 +88,7 @@ mod tests {
         let (running, stopped) = channel();
         std::thread::scope(|scope| {
             let (database, keyspaces, begun) = (&database, [keyspace.clone()], Instant::now());
-            scope.spawn(move || run(database, &keyspaces, &stopped).unwrap());
+            scope.spawn(move || run(database, &keyspaces, &|| false, &stopped).unwrap());
             while keyspace.tree.l0_run_count() >= RUNS && begun.elapsed() < Duration::from_secs(60) {
                 std::thread::sleep(BUSY_PERIOD);
             }

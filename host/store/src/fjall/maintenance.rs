@@ -6,12 +6,13 @@ use super::journal;
 use super::trash::Trash;
 use super::write_back::WriteBack;
 use crate::failure::Failure;
+use crate::mutex::lock;
 use fjall::{AbstractTree as _, Database, Keyspace};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,10 @@ pub(super) struct Maintenance {
     keyspaces: Vec<Keyspace>,
     /// Number of SSTables that fjall had begun to write as of the last commit.
     begun: AtomicU64,
+    /// The latest time before which all deleted files are known to be freed.
+    trash_emptied: Arc<Mutex<Instant>>,
+    /// Has a further reference while a merge for deleted data runs.
+    merges: Arc<()>,
     /// Dropping `wake` and `running` stops the threads. Both are `None` only during `drop`.
     wake: Option<SyncSender<()>>,
     running: Option<Sender<()>>,
@@ -41,15 +46,29 @@ impl Maintenance {
         let ((wake, woken), (hold, to_hold), (running, stopped)) = (sync_channel(1), channel(), channel());
         let next = keyspaces.iter().map(|keyspace| (keyspace.clone(), keyspace.tree.next_table_id())).collect();
         let (directory, database, trees) = (directory.to_owned(), database.clone(), keyspaces.clone());
+        let (trash_emptied, merges) = (Arc::new(Mutex::new(Instant::now())), Arc::new(()));
+        let (emptied, merging) = (Arc::clone(&trash_emptied), Arc::downgrade(&merges));
+        let is_merging = move || merging.strong_count() > 1;
         let threads = vec![
             failure.spawn("table-trail", move || {
                 follow_tables(next, &files, &woken, &hold);
                 io::Result::Ok(())
             })?,
-            failure.spawn("trash", move || empty_trash(&directory, &to_hold))?,
-            failure.spawn("compactor", move || compactor::run(&database, &trees, &stopped))?,
+            failure.spawn("trash", move || empty_trash(&directory, &to_hold, &emptied))?,
+            failure.spawn("compactor", move || compactor::run(&database, &trees, &is_merging, &stopped))?,
         ];
-        Ok(Self { keyspaces, begun: AtomicU64::new(0), wake: Some(wake), running: Some(running), threads })
+        let (wake, running) = (Some(wake), Some(running));
+        Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, wake, running, threads })
+    }
+
+    /// Whether the space of all files that fjall deleted before `time` is free.
+    pub(super) fn has_emptied_trash_since(&self, time: Instant) -> bool {
+        *lock(&self.trash_emptied) >= time
+    }
+
+    /// Announces a merge that may occupy the levels below level 0 for long. It lasts until the result is dropped.
+    pub(super) fn merging(&self) -> Arc<()> {
+        Arc::clone(&self.merges)
     }
 
     /// Wakes the thread that writes SSTables back to disk, if fjall has begun a new one. Called after each commit.
@@ -90,7 +109,7 @@ fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Rece
     }
 }
 
-fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> {
+fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>, emptied: &Mutex<Instant>) -> io::Result<()> {
     let (mut trash, mut new, mut collected) = (Trash::default(), Vec::new(), Instant::now());
     let mut pause = IDLE_PERIOD;
     loop {
@@ -104,11 +123,16 @@ fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>) -> io::Result<()> 
             // interval after its id was seen.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
-            trash.collect()?;
             collected = Instant::now();
+            trash.collect()?;
         }
         // Pause for as long as truncating the deleted file took, which leaves half of the disk's time to other I/O.
         let begun = Instant::now();
-        pause = if trash.free_piece() { begun.elapsed().max(BUSY_PERIOD) } else { IDLE_PERIOD };
+        pause = if trash.free_piece() {
+            begun.elapsed().max(BUSY_PERIOD)
+        } else {
+            *lock(emptied) = collected;
+            IDLE_PERIOD
+        };
     }
 }

@@ -7,8 +7,11 @@
 //! A compaction calls [`WriteBack::catch_up`] from its filter, and so runs no faster than the disk. A flush has no such
 //! hook, so a helper thread makes the call. Durability and error reporting remain the job of fjall's own fsync.
 
+use crate::compaction::Compaction;
 use crate::mutex::lock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
+use fjall::{AbstractTree as _, Keyspace};
+use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -18,6 +21,41 @@ use std::time::{Duration, Instant};
 const PIECE_BYTES: u64 = 256 << 10;
 /// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
+
+/// Sorted runs in level 0 at which a compaction ignores its rate limit, because writers would soon wait for it.
+const RUNS_HURRY: usize = 8;
+
+thread_local! {
+    /// The rate-limited compaction that this thread runs, and its keyspace. fjall calls the filter on the same thread.
+    static RUNNING: RefCell<Option<(Arc<Compaction>, Keyspace)>> = const { RefCell::new(None) };
+    /// Whether fjall has begun a merge on this thread, which it shows by creating a filter.
+    static HAS_MERGED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `merge` so that it obeys the rate limit of `compaction`, reports its progress, and fails when the store closes.
+/// Returns whether fjall has merged any files.
+pub(super) fn with_compaction(
+    compaction: &Arc<Compaction>,
+    keyspace: &Keyspace,
+    merge: impl FnOnce() -> lsm_tree::Result<()>,
+) -> lsm_tree::Result<bool> {
+    RUNNING.set(Some((Arc::clone(compaction), keyspace.clone())));
+    let merged = merge();
+    RUNNING.set(None);
+    let has_merged = HAS_MERGED.take();
+    merged.map(|()| has_merged)
+}
+
+/// Accounts `bytes` of output to the rate-limited compaction of this thread, if the thread runs one.
+fn throttle(bytes: u64) -> std::io::Result<()> {
+    RUNNING.with_borrow(|running| {
+        let Some((compaction, keyspace)) = running else { return Ok(()) };
+        compaction.advance(bytes);
+        compaction.space.use_set_aside(bytes);
+        let is_urgent = keyspace.tree.l0_run_count() >= RUNS_HURRY;
+        compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
+    })
+}
 
 /// Tracks the SSTables that fjall is writing, to write them back to disk incrementally.
 #[derive(Debug, Default)]
@@ -97,6 +135,7 @@ impl Factory for PacingFilter {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        HAS_MERGED.set(true);
         Box::new(self.clone())
     }
 }
@@ -105,8 +144,8 @@ impl CompactionFilter for PacingFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         self.bytes += (item.key().len() + item.value()?.len()) as u64;
         if self.bytes >= PIECE_BYTES {
-            self.bytes = 0;
             self.files.catch_up();
+            throttle(std::mem::take(&mut self.bytes))?;
         }
         Ok(Verdict::Keep)
     }

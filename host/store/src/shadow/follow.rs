@@ -16,6 +16,7 @@ use crate::engine::{Engine, KEYS_END, wait_for_capacity};
 use crate::error::OpenError;
 use crate::files;
 use crate::mutex::lock;
+use crate::reclaim::Reclaimer;
 use crate::space::{SpaceClass, SpaceMonitor};
 use crate::stack::Requested;
 use crate::writer_state::WriterState;
@@ -24,7 +25,8 @@ use mks_logic::port::{Batch, Change, ShadowState, StoreError};
 use std::any::Any;
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Bytes that one step copies to the shadow (mirror) engine, or compares with the primary.
@@ -32,7 +34,7 @@ const PAGE_BYTES: u64 = 1 << 20;
 
 /// Mirrors the writes of `store` to the shadow engine, until `store` is closed or the shadow fails.
 pub(super) fn run(setup: &ShadowSetup, store: &dyn Engine, write_lock: &Mutex<WriterState>, shared: &Shared) {
-    let space = SpaceMonitor::new(setup.directory.clone(), setup.reserve_bytes);
+    let space = Arc::new(SpaceMonitor::new(setup.directory.clone(), setup.reserve_bytes));
     let follow = || Follower::open(setup, (store, write_lock), shared, &space)?.follow();
     // The shadow (mirror) engine may panic, which must not affect the primary store.
     let followed = catch_unwind(AssertUnwindSafe(follow)).unwrap_or_else(|panic| Err(panicked(&*panic)));
@@ -85,7 +87,8 @@ struct Follower<'a> {
     write_lock: &'a Mutex<WriterState>,
     shared: &'a Shared,
     space: &'a SpaceMonitor,
-    engine: Box<dyn Engine>,
+    reclaimer: Reclaimer,
+    engine: Arc<dyn Engine>,
     beacons: Beacons,
     /// Where the copy of existing data to the shadow engine continues, or `None` if the copy is complete.
     filling: Option<Cursor>,
@@ -101,7 +104,7 @@ impl<'a> Follower<'a> {
         setup: &'a ShadowSetup,
         (store, write_lock): (&'a dyn Engine, &'a Mutex<WriterState>),
         shared: &'a Shared,
-        space: &'a SpaceMonitor,
+        space: &'a Arc<SpaceMonitor>,
     ) -> Result<Self, String> {
         let home = StoreDirectory { directory: &setup.directory };
         let asked = Requested { options: &setup.options.engine, adapters: &setup.adapters };
@@ -116,7 +119,22 @@ impl<'a> Follower<'a> {
         };
         shared.set_state(state);
         let (cursor, due) = (Cursor::default(), Instant::now());
-        Ok(Self { setup, store, write_lock, shared, space, engine, beacons, filling, cursor, due, applied: 0 })
+        let engine = Arc::<dyn Engine>::from(engine);
+        let reclaimer = Reclaimer::start(Arc::clone(&engine), Some(Arc::clone(space)), setup.reclaim_bytes_per_second);
+        Ok(Self {
+            setup,
+            store,
+            write_lock,
+            shared,
+            space,
+            reclaimer,
+            engine,
+            beacons,
+            filling,
+            cursor,
+            due,
+            applied: 0,
+        })
     }
 
     fn follow(mut self) -> Result<(), String> {
@@ -137,6 +155,10 @@ impl<'a> Follower<'a> {
                 Some(cursor) => self.fill(cursor)?,
                 None => self.compare()?,
             };
+            self.reclaimer.note_garbage(self.shared.garbage_bytes.swap(0, Ordering::Relaxed));
+            if self.shared.is_compaction_requested.swap(false, Ordering::Relaxed) {
+                self.reclaimer.request();
+            }
             let disk_bytes = self.engine.disk_bytes();
             self.shared.update_stats(|stats| stats.disk_bytes = disk_bytes);
             self.due = Instant::now() + pause;
@@ -210,7 +232,7 @@ impl<'a> Follower<'a> {
         let (Some(beacon), None) = (beacon, &self.filling) else { return Ok(()) };
         self.engine.sync().map_err(describe)?;
         self.beacons.mark_synced(beacon);
-        drop(self.engine);
+        drop((self.reclaimer, self.engine));
         // All files of the shadow engine must be durable before it is recorded as in sync.
         let live = StoreDirectory { directory: &self.setup.directory }.live();
         files::sync_tree(&live).and_then(|()| write_mark(&self.setup.directory, beacon)).map_err(|e| e.to_string())

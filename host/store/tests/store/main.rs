@@ -13,6 +13,7 @@ mod open;
 mod power;
 #[cfg(target_os = "linux")]
 mod power_disk;
+mod reclaim;
 mod shadow;
 mod skip;
 mod snapshots;

@@ -78,6 +78,18 @@ impl Store for RetryingStore {
         }
     }
 
+    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.store.apply_deletes(batch, durability)
+    }
+
+    fn note_garbage(&self, bytes: u64) {
+        self.store.note_garbage(bytes);
+    }
+
+    fn compact(&self) -> u64 {
+        self.store.compact()
+    }
+
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         self.store.snapshot()
     }

@@ -1,0 +1,152 @@
+//! What an engine gets for a compaction that reclaims space: the tables, a rate limit, a disk budget, a stop signal.
+
+use crate::mutex::lock;
+use crate::space::SpaceMonitor;
+use mks_logic::port::{Read, StoreError, Table};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+/// Bytes that a scan for live data reads between two pauses of the rate limit.
+const SCAN_STEP_BYTES: u64 = 1 << 20;
+
+/// Upper estimate of what an SSTable stores for an entry besides its key and value, bytes.
+const ENTRY_BYTES: u64 = 16;
+
+/// The size and the entry counts of one table, in the engine's files and memtables together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) bytes: u64,
+    /// All entries, including overwritten values and the engine's tombstones.
+    pub(crate) entries: u64,
+    pub(crate) tombstones: u64,
+}
+
+impl Usage {
+    /// Estimates the bytes of deleted data, assuming that each tombstone hides one value of average size.
+    pub(crate) fn garbage_bytes(self) -> u64 {
+        let values = self.entries.saturating_sub(self.tombstones).max(1);
+        (self.bytes as f64 * (self.tombstones as f64 / values as f64).min(1.0)) as u64
+    }
+}
+
+/// Tells the threads of a store that the store is closing.
+#[derive(Debug, Default)]
+pub(crate) struct Closing {
+    is_set: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Closing {
+    pub(crate) fn set(&self) {
+        *lock(&self.is_set) = true;
+        self.changed.notify_all();
+    }
+
+    /// Sleeps for `time`, or until the store closes. Returns whether the store is closing.
+    pub(crate) fn wait(&self, time: Duration) -> bool {
+        let waited = self.changed.wait_timeout_while(lock(&self.is_set), time, |is_set| !*is_set);
+        *waited.unwrap_or_else(PoisonError::into_inner).0
+    }
+}
+
+/// What a compaction must do.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Plan {
+    /// The tables to rewrite without their deleted data.
+    pub(crate) tables: Vec<Table>,
+    /// If set, the engine replaces its active journal (write-ahead log) if the journal has at least this many bytes.
+    pub(crate) journal_bytes_min: Option<u64>,
+}
+
+/// One running compaction.
+#[derive(Debug)]
+pub(crate) struct Compaction {
+    pub(crate) plan: Plan,
+    pub(crate) space: Arc<SpaceMonitor>,
+    pub(crate) closing: Arc<Closing>,
+    pub(crate) bytes_per_second: u64,
+    /// The size of the planned tables when the compaction began, bytes.
+    pub(crate) total_bytes: u64,
+    pub(crate) done_bytes: AtomicU64,
+}
+
+impl Compaction {
+    /// Sleeps for `time`.
+    ///
+    /// # Errors
+    /// If the store is closing. The engine must then abandon the compaction.
+    pub(crate) fn pause(&self, time: Duration) -> Result<(), StoreError> {
+        if self.closing.wait(time) { Err(StoreError::Io("the store is closing".into())) } else { Ok(()) }
+    }
+
+    /// Sleeps as long as the rate limit allots to `bytes`. The limit is lifted while a full disk rejects client writes.
+    ///
+    /// # Errors
+    /// If the store is closing.
+    pub(crate) fn throttle(&self, bytes: u64) -> Result<(), StoreError> {
+        let seconds = if self.space.is_below_reserve() { 0.0 } else { bytes as f64 / self.bytes_per_second as f64 };
+        self.pause(Duration::from_secs_f64(seconds))
+    }
+
+    /// Adds `bytes` to the reported progress.
+    pub(crate) fn advance(&self, bytes: u64) {
+        self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Runs `rewrite` on each planned table. `rewrite` returns the size that the table had before, in bytes.
+    pub(crate) fn each_table(&self, rewrite: impl Fn(Table) -> Result<u64, StoreError>) -> Result<(), StoreError> {
+        // A table without space for its compaction must not keep the other tables from freeing theirs.
+        let mut outcome = Ok(());
+        for table in &self.plan.tables {
+            let before = self.done_bytes.load(Ordering::Relaxed);
+            match rewrite(*table) {
+                Ok(bytes) => _ = self.done_bytes.fetch_max(before + bytes, Ordering::Relaxed),
+                Err(full @ StoreError::Full(_)) => outcome = Err(full),
+                Err(other) => return Err(other),
+            }
+        }
+        outcome
+    }
+
+    /// Returns an upper bound of the output of rewriting `input_bytes` of `table`. If the input is larger than the disk
+    /// budget, this scans `store` to measure the live data.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
+    pub(crate) fn output_bytes(&self, store: &dyn Read, table: Table, input_bytes: u64) -> Result<u64, StoreError> {
+        self.output_bytes_in(store, table, (&[], None), input_bytes)
+    }
+
+    /// Like [`Self::output_bytes`], for an input whose keys are all in `start..end`.
+    pub(crate) fn output_bytes_in(
+        &self,
+        store: &dyn Read,
+        table: Table,
+        (start, end): (&[u8], Option<&[u8]>),
+        input_bytes: u64,
+    ) -> Result<u64, StoreError> {
+        let budget = self.space.compaction_budget()?;
+        if input_bytes <= budget {
+            return Ok(input_bytes);
+        }
+        let (mut live, mut throttled) = (0, 0);
+        store.scan(table, start, end, &mut |key, value| {
+            live += (key.len() + value.len()) as u64 + ENTRY_BYTES;
+            let is_step = live - throttled >= SCAN_STEP_BYTES;
+            if live > budget || (is_step && self.throttle(live - std::mem::replace(&mut throttled, live)).is_err()) {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        self.pause(Duration::ZERO)?;
+        if live > budget {
+            return Err(StoreError::Full(format!(
+                "a compaction of the table {} may write up to {input_bytes} bytes, and the disk can spare {budget}",
+                table.name()
+            )));
+        }
+        Ok(live)
+    }
+}

@@ -1,0 +1,320 @@
+//! Decides when the engine compacts to free the space of deleted data, and runs these compactions on a thread.
+//!
+//! An LSM tree compacts only in response to writes, and does not know how much data a tombstone hides. So this module
+//! adds up the deleted bytes that the caller reports. It also polls the engine's own count of tombstones, which
+//! survives a restart and covers deletes that the caller does not report.
+
+use crate::compaction::{Closing, Compaction, Plan, Usage};
+use crate::engine::Engine;
+use crate::mutex::lock;
+use crate::space::SpaceMonitor;
+use mks_logic::port::{FreeSpace, ReclaimStats, StoreError, Table};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+/// Interval at which the compaction thread checks for a requested compaction.
+const REQUEST_POLL: Duration = Duration::from_millis(250);
+
+/// Interval at which the amount of deleted data is checked. It is also the shortest pause between two compactions.
+const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Interval at which the amount of deleted data is checked while disk space is low.
+const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
+
+/// Pause before a failed compaction is retried. Further deletes shorten the pause.
+const RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// A table is compacted when 1/`SHARE` of it is deleted data. So freeing one byte rewrites at most three live bytes.
+const SHARE: u64 = 4;
+/// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
+const SHARE_LOW: u64 = 16;
+/// On a full disk, a smaller share of deleted data is freed too. Such a compaction first waits this many times the
+/// duration of the previous compaction.
+const FULL_PAUSE_FACTOR: u32 = 4;
+
+/// Less deleted data than this is not worth a compaction, bytes.
+const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// This many tombstones slow down the scans of a small table, so they justify a compaction however small they are.
+const TOMBSTONES_MIN: u64 = 1_000;
+
+/// The engine's journal is replaced when no compaction has been due for this long, which means that deletes have ended.
+const QUIET_AFTER: Duration = Duration::from_secs(20);
+/// Smallest journal that is replaced without a request, bytes. fjall writes up to 64 MB to replace a journal.
+const JOURNAL_BYTES_MIN: u64 = 8 << 20;
+
+/// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
+pub(crate) struct Reclaimer {
+    engine: Arc<dyn Engine>,
+    shared: Arc<Shared>,
+    /// `None` for an engine without files.
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Deleted bytes that the caller has reported, and that no finished compaction covers.
+    reported_bytes: AtomicU64,
+    state: Mutex<State>,
+    closing: Arc<Closing>,
+}
+
+#[derive(Default)]
+struct State {
+    started: u64,
+    ended: u64,
+    is_requested: bool,
+    running: Option<Arc<Compaction>>,
+    reclaimed_bytes: u64,
+    /// The bytes of deleted data that the engine's tombstones suggested at the last check.
+    counted_bytes: u64,
+}
+
+impl Reclaimer {
+    /// Starts the thread that compacts `engine`. `space` is `None` for an engine without files, which needs no thread.
+    pub(crate) fn start(engine: Arc<dyn Engine>, space: Option<Arc<SpaceMonitor>>, bytes_per_second: u64) -> Self {
+        let shared = Arc::<Shared>::default();
+        let thread = space.and_then(|space| {
+            let worker = Worker { engine: Arc::clone(&engine), shared: Arc::clone(&shared), space, bytes_per_second };
+            let thread = thread::Builder::new().name("reclaim".into()).spawn(move || worker.run());
+            thread.inspect_err(|e| tracing::error!("deleted data keeps its space until the next start: {e}")).ok()
+        });
+        Self { engine, shared, thread }
+    }
+
+    pub(crate) fn note_garbage(&self, bytes: u64) {
+        if self.thread.is_some() {
+            self.shared.reported_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Requests a compaction of all tables. Returns the number of compactions that will have ended with it.
+    pub(crate) fn request(&self) -> u64 {
+        let mut state = lock(&self.shared.state);
+        if self.thread.is_none() {
+            state.ended += 1;
+            return state.ended;
+        }
+        state.is_requested = true;
+        state.started + 1
+    }
+
+    pub(crate) fn stats(&self) -> ReclaimStats {
+        let state = lock(&self.shared.state);
+        let progress = |running: &Arc<Compaction>| {
+            (running.done_bytes.load(Ordering::Relaxed).min(running.total_bytes), running.total_bytes)
+        };
+        ReclaimStats {
+            garbage_bytes: self.shared.reported_bytes.load(Ordering::Relaxed).max(state.counted_bytes),
+            compactions: state.ended,
+            reclaimed_bytes: state.reclaimed_bytes,
+            running: state.running.as_ref().map(progress),
+        }
+    }
+}
+
+impl Drop for Reclaimer {
+    fn drop(&mut self) {
+        self.shared.closing.set();
+        if lock(&self.shared.state).running.is_some() {
+            self.engine.interrupt_compaction();
+        }
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+/// The deleted data in an engine at one moment.
+struct Garbage {
+    tables: [(Table, Usage); Table::ALL.len()],
+    reported_bytes: u64,
+}
+
+impl Garbage {
+    fn counted_bytes(&self) -> u64 {
+        self.tables.iter().map(|(_, usage)| usage.garbage_bytes()).sum()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.reported_bytes.max(self.counted_bytes())
+    }
+
+    fn size_of(&self, tables: &[Table]) -> u64 {
+        self.tables.iter().filter(|(table, _)| tables.contains(table)).map(|(_, usage)| usage.bytes).sum()
+    }
+
+    /// Returns the tables of which at least 1/`share` is deleted data.
+    fn due(&self, share: u64) -> Vec<Table> {
+        const REPORTED: [Table; 2] = [Table::Records, Table::Digests];
+        let is_reported = self.reported_bytes >= GARBAGE_BYTES_MIN.max(self.size_of(&REPORTED) / share);
+        let is_due = |table: Table, usage: Usage| {
+            let garbage = usage.garbage_bytes();
+            let is_large = garbage >= GARBAGE_BYTES_MIN || usage.tombstones >= TOMBSTONES_MIN;
+            (is_reported && REPORTED.contains(&table)) || (is_large && garbage >= usage.bytes / share)
+        };
+        self.tables.iter().filter(|(table, usage)| is_due(*table, *usage)).map(|(table, _)| *table).collect()
+    }
+}
+
+/// The outcome of the last compaction, which decides how soon the next one may start.
+#[derive(Default)]
+struct Previous {
+    took: Duration,
+    /// If the compaction failed, the bytes of deleted data at its start.
+    failed_at_bytes: Option<u64>,
+    /// Whether the engine's journal may still contain deleted data after the compaction.
+    kept_journal: bool,
+}
+
+impl Previous {
+    /// Returns the compaction that is due `elapsed` after the previous one ended, if any.
+    fn next_plan(&self, elapsed: Duration, garbage: &Garbage, free: FreeSpace, is_full: bool) -> Option<Plan> {
+        let has_grown = |bytes: u64| garbage.bytes() >= bytes + GARBAGE_BYTES_MIN.max(bytes / SHARE);
+        if elapsed < RETRY_AFTER && self.failed_at_bytes.is_some_and(|bytes| !has_grown(bytes)) {
+            return None;
+        }
+        let share = match free {
+            _ if is_full && elapsed >= self.took * FULL_PAUSE_FACTOR => u64::MAX,
+            FreeSpace::Enough => SHARE,
+            FreeSpace::Low | FreeSpace::Exhausted => SHARE_LOW,
+        };
+        let tables = garbage.due(share);
+        if !tables.is_empty() {
+            return Some(Plan { tables, journal_bytes_min: is_full.then_some(JOURNAL_BYTES_MIN) });
+        }
+        let worthwhile = JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / SHARE);
+        (self.kept_journal && elapsed >= QUIET_AFTER).then_some(Plan { tables, journal_bytes_min: Some(worthwhile) })
+    }
+}
+
+struct Worker {
+    engine: Arc<dyn Engine>,
+    shared: Arc<Shared>,
+    space: Arc<SpaceMonitor>,
+    bytes_per_second: u64,
+}
+
+impl Worker {
+    fn run(&self) {
+        let (mut previous, mut ended, mut checked) = (Previous::default(), Instant::now(), Instant::now());
+        while !self.shared.closing.wait(REQUEST_POLL) {
+            let free = self.space.level();
+            let period = if free == FreeSpace::Enough { CHECK_EVERY } else { CHECK_EVERY_LOW };
+            if checked.elapsed() < period && !lock(&self.shared.state).is_requested {
+                continue;
+            }
+            let garbage = self.measure();
+            let plan = previous.next_plan(ended.elapsed(), &garbage, free, self.space.is_below_reserve());
+            if let Some(compaction) = self.begin(plan, &garbage) {
+                previous = self.compact(&compaction, &garbage);
+                ended = Instant::now();
+            }
+            checked = Instant::now();
+        }
+    }
+
+    fn measure(&self) -> Garbage {
+        let reported_bytes = self.shared.reported_bytes.load(Ordering::Relaxed);
+        let garbage = Garbage { tables: Table::ALL.map(|table| (table, self.engine.usage(table))), reported_bytes };
+        lock(&self.shared.state).counted_bytes = garbage.counted_bytes();
+        garbage
+    }
+
+    /// Registers the next compaction: a full one if it was requested, and otherwise the one that is `due`.
+    fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
+        let mut state = lock(&self.shared.state);
+        let plan = match std::mem::take(&mut state.is_requested) {
+            true => Plan { tables: Table::ALL.into(), journal_bytes_min: Some(GARBAGE_BYTES_MIN) },
+            false => due?,
+        };
+        let compaction = Arc::new(Compaction {
+            total_bytes: garbage.size_of(&plan.tables),
+            plan,
+            space: Arc::clone(&self.space),
+            closing: Arc::clone(&self.shared.closing),
+            bytes_per_second: self.bytes_per_second.max(1),
+            done_bytes: AtomicU64::new(0),
+        });
+        state.started += 1;
+        state.running = Some(Arc::clone(&compaction));
+        Some(compaction)
+    }
+
+    fn compact(&self, compaction: &Arc<Compaction>, garbage: &Garbage) -> Previous {
+        let (began, bytes_before) = (Instant::now(), self.engine.disk_bytes());
+        let compact = || {
+            compaction.pause(Duration::ZERO)?;
+            self.engine.check()?;
+            self.engine.compact(compaction)
+        };
+        let outcome = catch_unwind(AssertUnwindSafe(compact))
+            .unwrap_or_else(|_| Err(StoreError::Io("the compaction panicked".into())));
+        self.space.set_aside(0);
+        let (engine, freed) = (self.engine.name(), bytes_before.saturating_sub(self.engine.disk_bytes()));
+        match &outcome {
+            Ok(()) => tracing::debug!(engine, freed, tables = ?compaction.plan.tables, "a compaction has ended"),
+            Err(_) if self.shared.closing.wait(Duration::ZERO) => {}
+            Err(e) => tracing::warn!(engine, "a compaction failed, so deleted data keeps its space for now: {e}"),
+        }
+        if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
+            self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);
+        }
+        self.measure();
+        let mut state = lock(&self.shared.state);
+        (state.ended, state.running) = (state.started, None);
+        state.reclaimed_bytes += freed;
+        Previous {
+            took: began.elapsed(),
+            failed_at_bytes: outcome.is_err().then(|| garbage.bytes()),
+            kept_journal: !compaction.plan.tables.is_empty(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    /// A store with 100 GiB of records, of which the caller has reported `reported_bytes` as deleted.
+    fn large(reported_bytes: u64) -> Garbage {
+        let usage = |table| Usage { bytes: if table == Table::Records { 100 * GIB } else { 0 }, ..Usage::default() };
+        Garbage { tables: Table::ALL.map(|table| (table, usage(table))), reported_bytes }
+    }
+
+    #[test]
+    fn the_share_of_deleted_data_that_starts_a_compaction_falls_with_the_free_space() {
+        let previous = Previous { took: Duration::from_secs(100), ..Previous::default() };
+        let is_due = |gib, seconds, free, is_full| {
+            previous.next_plan(Duration::from_secs(seconds), &large(gib * GIB), free, is_full).is_some()
+        };
+        assert!(!is_due(24, 1, FreeSpace::Enough, false) && is_due(25, 1, FreeSpace::Enough, false));
+        assert!(!is_due(6, 1, FreeSpace::Low, false) && is_due(7, 1, FreeSpace::Low, false));
+        assert!(!is_due(1, 399, FreeSpace::Low, true) && is_due(1, 400, FreeSpace::Low, true));
+        assert!(!is_due(0, 400, FreeSpace::Low, true));
+    }
+
+    #[test]
+    fn a_failed_compaction_is_retried_after_a_pause_or_after_more_deletes() {
+        let previous = Previous { failed_at_bytes: Some(40 * GIB), ..Previous::default() };
+        let is_due = |gib, elapsed| previous.next_plan(elapsed, &large(gib * GIB), FreeSpace::Enough, false).is_some();
+        assert!(!is_due(41, CHECK_EVERY) && is_due(50, CHECK_EVERY) && is_due(40, RETRY_AFTER));
+    }
+
+    #[test]
+    fn tombstones_in_a_small_table_do_not_rewrite_the_records() {
+        let mut garbage = large(0);
+        let hints = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Hints).unwrap();
+        hints.1 = Usage { bytes: 50_000, entries: 2 * TOMBSTONES_MIN, tombstones: TOMBSTONES_MIN };
+        assert_eq!(garbage.due(SHARE), [Table::Hints]);
+    }
+
+    #[test]
+    fn the_journal_is_replaced_when_deletes_have_ended() {
+        let previous = Previous { kept_journal: true, ..Previous::default() };
+        let plan = |elapsed| previous.next_plan(elapsed, &large(0), FreeSpace::Enough, false);
+        assert_eq!(plan(CHECK_EVERY), None);
+        assert_eq!(plan(QUIET_AFTER), Some(Plan { tables: Vec::new(), journal_bytes_min: Some(25 * GIB) }));
+    }
+}

@@ -1,0 +1,220 @@
+//! Tests that the space of deleted data returns to the file system without further writes.
+
+use crate::full::SmallDisk;
+use crate::{durable, small};
+use bytes::Bytes;
+use mks_logic::port::{Change, Durability, Store, StoreError, Table};
+use mks_store::{Engine, Options, open};
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const VALUE_BYTES: u64 = 16 << 10;
+/// Number of values that make up 16 MiB.
+const KEYS: u64 = 1_024;
+/// Allowance for an engine's manifests and info logs, bytes.
+const FIXED_BYTES: u64 = 4 << 20;
+
+fn key(n: u64) -> Bytes {
+    n.to_be_bytes().to_vec().into()
+}
+
+/// Returns the incompressible value of key number `n`.
+fn value(n: u64) -> Bytes {
+    let mut state = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    let mut value = Vec::new();
+    for _ in 0..VALUE_BYTES / 8 {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        value.extend_from_slice(&state.to_le_bytes());
+    }
+    value.into()
+}
+
+fn put(store: &dyn Store, n: u64) -> Result<(), StoreError> {
+    store.apply(vec![Change::Put { table: Table::Records, key: key(n), value: value(n) }], Durability::Os)
+}
+
+fn fill(store: &dyn Store, keys: Range<u64>) {
+    keys.for_each(|n| put(store, n).unwrap());
+}
+
+/// Deletes `keys`, and returns the bytes of their values.
+fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
+    let batch: Vec<_> = keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect();
+    let bytes = batch.len() as u64 * VALUE_BYTES;
+    store.apply_deletes(batch, Durability::Sync).unwrap();
+    bytes
+}
+
+fn assert_holds(store: &dyn Store, keys: impl Iterator<Item = u64>) {
+    let mut found = Vec::new();
+    let mut visit = |key: &[u8], stored: &[u8]| {
+        let n = u64::from_be_bytes(key.try_into().unwrap());
+        assert!(stored == value(n), "the value of key {n}");
+        found.push(n);
+        ControlFlow::Continue(())
+    };
+    store.scan(Table::Records, &[], None, &mut visit).unwrap();
+    assert_eq!(found, Vec::from_iter(keys));
+}
+
+fn du(directory: &Path) -> u64 {
+    let output = Command::new("du").arg("-sk").arg(directory).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
+}
+
+#[track_caller]
+fn wait_until(store: &dyn Store, mut is_done: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !is_done() {
+        assert!(began.elapsed() < Duration::from_secs(180), "{:?}", store.stats());
+        sleep(Duration::from_millis(50));
+    }
+}
+
+fn compact(store: &dyn Store) {
+    let number = store.compact();
+    wait_until(store, || store.stats().reclaim.compactions >= number);
+}
+
+#[test]
+fn a_requested_compaction_frees_deleted_data_and_keeps_the_rest() {
+    // With small memtables, fjall merges level by level. With large ones, it merges all levels at once.
+    for (engine, memtable_bytes) in durable().flat_map(|engine| [(engine, 128 << 10), (engine, 8 << 20)]) {
+        let home = tempfile::tempdir().unwrap();
+        let options = Options { memtable_bytes, ..small(engine, home.path()) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..KEYS);
+        delete(&*store, (0..KEYS).filter(|n| n % 8 > 0));
+        compact(&*store);
+        let (stats, used) = (store.stats(), du(home.path()));
+        println!("{engine}: {used} bytes are left, {:?}", stats.reclaim);
+        let preallocated = if engine == Engine::RocksDb { memtable_bytes } else { 0 };
+        assert!(used < KEYS / 8 * VALUE_BYTES + FIXED_BYTES + preallocated, "{engine}: {used} bytes are left");
+        assert!(stats.disk_bytes.abs_diff(used) < 64 << 10, "{engine}: {stats:?}, but du reports {used}");
+        assert_eq!((stats.reclaim.garbage_bytes, stats.reclaim.running), (0, None), "{engine}");
+        drop(store);
+        assert_holds(&*open(&options).unwrap(), (0..KEYS).step_by(8));
+    }
+}
+
+#[test]
+fn a_compaction_ends_even_if_there_is_nothing_to_free() {
+    for engine in durable().chain([Engine::Memory]) {
+        let home = tempfile::tempdir().unwrap();
+        let store = open(&small(engine, home.path())).unwrap();
+        compact(&*store);
+        assert_eq!(store.compact(), 2, "{engine}");
+    }
+}
+
+#[test]
+fn values_that_were_overwritten_by_tombstones_are_freed_without_a_request() {
+    for engine in durable() {
+        let home = tempfile::tempdir().unwrap();
+        let store = open(&small(engine, home.path())).unwrap();
+        fill(&*store, 0..KEYS);
+        let tombstones = (0..KEYS).map(|n| Change::Put { table: Table::Records, key: key(n), value: "deleted".into() });
+        store.apply_deletes(tombstones.collect(), Durability::Sync).unwrap();
+        store.note_garbage(KEYS * VALUE_BYTES);
+        wait_until(&*store, || du(home.path()) < FIXED_BYTES && store.stats().reclaim.garbage_bytes == 0);
+    }
+}
+
+#[test]
+fn data_that_was_deleted_before_a_restart_is_freed_without_a_request() {
+    for engine in durable() {
+        let home = tempfile::tempdir().unwrap();
+        let store = open(&small(engine, home.path())).unwrap();
+        fill(&*store, 0..KEYS);
+        delete(&*store, 1..KEYS);
+        drop(store);
+        let store = open(&small(engine, home.path())).unwrap();
+        wait_until(&*store, || du(home.path()) < FIXED_BYTES);
+        assert_holds(&*store, 0..1);
+    }
+}
+
+#[test]
+fn writes_and_snapshots_are_unaffected_by_a_running_compaction() {
+    for engine in durable() {
+        let home = tempfile::tempdir().unwrap();
+        let options = small(engine, home.path());
+        let store = open(&options).unwrap();
+        fill(&*store, 0..KEYS);
+        let snapshot = store.snapshot();
+        delete(&*store, 0..KEYS / 2);
+        let number = store.compact();
+        fill(&*store, KEYS..KEYS + 100);
+        assert_eq!(snapshot.get(Table::Records, &key(0)), Ok(Some(value(0))), "{engine}");
+        drop(snapshot);
+        let mut live = KEYS / 2..KEYS + 100;
+        wait_until(&*store, || {
+            fill(&*store, live.end..live.end + 8);
+            delete(&*store, live.start..live.start + 8);
+            live = live.start + 8..live.end + 8;
+            store.stats().reclaim.compactions >= number
+        });
+        assert_holds(&*store, live.clone());
+        drop(store);
+        assert_holds(&*open(&options).unwrap(), live);
+    }
+}
+
+#[test]
+fn closing_the_store_abandons_a_running_compaction() {
+    for engine in durable() {
+        let home = tempfile::tempdir().unwrap();
+        // At this rate, the compaction would take months.
+        let options = Options { reclaim_bytes_per_second: 1, ..small(engine, home.path()) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..KEYS);
+        delete(&*store, (0..KEYS).filter(|n| n % 4 == 0));
+        store.compact();
+        wait_until(&*store, || store.stats().reclaim.running.is_some_and(|(done, total)| 0 < done && done <= total));
+        drop(store);
+        assert_holds(&*open(&options).unwrap(), (0..KEYS).filter(|n| n % 4 > 0));
+    }
+}
+
+#[test]
+fn a_full_disk_accepts_deletes_and_then_writes_again() {
+    for engine in durable() {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
+        let keys = (0..8 * KEYS).find(|n| put(&*store, *n).is_err()).expect("the disk fills up");
+        let tombstone = Change::Put { table: Table::Records, key: key(0), value: "deleted".into() };
+        store.apply_deletes(vec![tombstone], Durability::Sync).expect("a full disk accepts deletes");
+        let (full, began) = (du(&disk.path), Instant::now());
+        store.note_garbage(delete(&*store, 0..keys - 10));
+        wait_until(&*store, || du(&disk.path) < full - keys * VALUE_BYTES / 2 && store.stats().reclaim.compactions > 0);
+        println!("{engine}: {full} bytes, and {} after {:?}", du(&disk.path), began.elapsed());
+        put(&*store, keys).expect("writes resume");
+        assert_holds(&*store, keys - 10..=keys);
+    }
+}
+
+#[test]
+fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
+    // RocksDB writes files of 64 MiB, so it can't work in steps on such a small disk.
+    for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let directory = disk.path.join("store");
+        let options = Options { reserve_bytes: 12 << 20, ..small(engine, &directory) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..2 * KEYS);
+        // Reopening deletes the files that the engine has replaced, so only deleted data can free space later.
+        drop(store);
+        let store = open(&options).unwrap();
+        let (full, free) = (du(&directory), store.stats().disk.unwrap().free_bytes);
+        std::fs::write(disk.path.join("ballast"), vec![1; free as usize - (11 << 20)]).unwrap();
+        let deleted = KEYS / 4..KEYS + KEYS / 4;
+        store.note_garbage(delete(&*store, deleted.clone()));
+        wait_until(&*store, || du(&directory) < full - KEYS * VALUE_BYTES / 2 && put(&*store, 2 * KEYS).is_ok());
+        assert_holds(&*store, (0..=2 * KEYS).filter(|n| !deleted.contains(n)));
+    }
+}
