@@ -63,6 +63,7 @@ pub(super) async fn open(
     let chosen = spawn_blocking(move || adapters::choose(&settings, &sandbox));
     let chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
     let Chosen { mut options, adapters, values, name } = chosen;
+    options.reclaim_bytes_per_second = config.storage.reclaim_bytes_per_second;
     options.memtable_bytes = staggered(options.memtable_bytes, config.node.id);
     if let Some(shadow) = &mut options.shadow {
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);

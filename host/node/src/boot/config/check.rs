@@ -123,6 +123,7 @@ impl Config {
         }
         in_range(out, &["storage.memory_bytes"], storage.memory_bytes, STORAGE_BYTES_MIN, 1 << 40);
         in_range(out, &["storage.reserve_bytes"], storage.reserve_bytes, RESERVE_BYTES_MIN, 1 << 40);
+        in_range(out, &["storage.reclaim_bytes_per_second"], storage.reclaim_bytes_per_second, 1 << 20, 1 << 40);
     }
 
     fn check_rest(&self, out: &mut Vec<Complaint>) {

@@ -262,6 +262,9 @@ pub struct Storage {
     /// The disk space that must stay free. Below it, writes are rejected and reads still work. fjall may reserve more.
     #[serde(deserialize_with = "size::setting")]
     pub reserve_bytes: u64,
+    /// The rate limit of the compactions that free the space of deleted data. A full disk lifts the limit.
+    #[serde(deserialize_with = "size::setting")]
+    pub reclaim_bytes_per_second: u64,
     /// Passed unchanged to the last adapter of the chain, which defines the valid options.
     pub options: BTreeMap<String, String>,
 }
@@ -274,6 +277,7 @@ impl Default for Storage {
             shadow: None,
             memory_bytes: 256 << 20,
             reserve_bytes: 768 << 20,
+            reclaim_bytes_per_second: 32 << 20,
             options: BTreeMap::new(),
         }
     }
