@@ -73,6 +73,11 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
 fn smallest_step(upper: &[lsm_tree::Table], lower: &[lsm_tree::Table]) -> Option<(u64, lsm_tree::KeyRange)> {
     let step = |file: &lsm_tree::Table| {
         let keys = &file.metadata.key_range;
+        // The strategy moves a file that overlaps nothing below it, which writes no data.
+        let next = lower.get(lower.partition_point(|below| below.metadata.key_range.max() < keys.min()));
+        if next.is_none_or(|next| next.metadata.key_range.min() > keys.max()) {
+            return Some((0, keys.clone()));
+        }
         let first = lower.partition_point(|below| below.metadata.key_range.min() <= keys.min()).checked_sub(1)?;
         let last = lower.partition_point(|below| below.metadata.key_range.max() < keys.max());
         let window = lower.get(first..=last)?;
