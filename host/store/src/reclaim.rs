@@ -23,7 +23,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval at which the amount of deleted data is checked while disk space is low.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
-/// Pause before a failed compaction is retried. Further deletes shorten the pause.
+/// Pause before a failed compaction is retried. Further deletes and a full disk shorten the pause.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A table is compacted when 1/`SHARE` of it is deleted data. So freeing one byte rewrites at most three live bytes.
@@ -170,7 +170,8 @@ impl Previous {
     /// Returns the compaction that is due `elapsed` after the previous one ended, if any.
     fn next_plan(&self, elapsed: Duration, garbage: &Garbage, free: FreeSpace, is_full: bool) -> Option<Plan> {
         let has_grown = |bytes: u64| garbage.bytes() >= bytes + GARBAGE_BYTES_MIN.max(bytes / SHARE);
-        if elapsed < RETRY_AFTER && self.failed_at_bytes.is_some_and(|bytes| !has_grown(bytes)) {
+        let retry_after = if is_full { CHECK_EVERY } else { RETRY_AFTER };
+        if elapsed < retry_after && self.failed_at_bytes.is_some_and(|bytes| !has_grown(bytes)) {
             return None;
         }
         let share = match free {

@@ -35,6 +35,8 @@ const JOURNAL_BYTES: u64 = 64_000_000;
 const POLL: Duration = Duration::from_millis(20);
 /// Interval at which a compaction checks whether old snapshots are closed. Each check flushes a memtable.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(500);
+/// How long a compaction on a nearly full disk waits for fjall's workers to become idle before it goes on.
+const WORKERS_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a compaction waits for old snapshots, or for fjall's own compactions, before it fails.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -144,6 +146,14 @@ impl Rewrite<'_> {
     /// fjall keeps replaced files until a memtable is rotated after a later write.
     fn release(&self) -> Result<(), StoreError> {
         let (database, began) = (&self.fjall.database, Instant::now());
+        // A flush starts fjall's own compactions. On a nearly full disk, let them end first, because their output
+        // competes for the free space.
+        while self.compaction.space.level() != FreeSpace::Enough && began.elapsed() < WORKERS_WAIT_MAX {
+            self.pause(POLL)?;
+            if database.active_compactions() == 0 {
+                break;
+            }
+        }
         let seqno = database.visible_seqno();
         loop {
             self.flush(&[Table::Meta])?;
@@ -182,7 +192,9 @@ impl Rewrite<'_> {
         let keyspace = self.fjall.tables.of(table);
         let files = level(keyspace, 0);
         let top_bytes = (1..LAST_LEVEL).map(|n| bytes_of(&level(keyspace, n))).find(|bytes| *bytes > 0).unwrap_or(0);
-        if !files.is_empty() && self.make_space(table, bytes_of(&files) + top_bytes)?.is_some() {
+        // A worker of fjall may empty the highest level meanwhile, so the merge may include any level but the last.
+        let input_bytes = (0..LAST_LEVEL).map(|n| bytes_of(&level(keyspace, n))).sum();
+        if !files.is_empty() && self.make_space(table, input_bytes)?.is_some() {
             let strategy = level_0_strategy(self.fjall.table_bytes.max(top_bytes));
             self.merge(keyspace, |seqno| keyspace.tree.compact(strategy, seqno))?;
             self.release()?;

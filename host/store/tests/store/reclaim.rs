@@ -206,7 +206,8 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
         let directory = disk.path.join("store");
         let options = Options { reserve_bytes: 12 << 20, ..small(engine, &directory) };
         let store = open(&options).unwrap();
-        fill(&*store, 0..2 * KEYS);
+        // A node's keys arrive in no particular order.
+        (0..2 * KEYS).for_each(|n| put(&*store, n * 1_237 % (2 * KEYS)).unwrap());
         // Reopening deletes the files that the engine has replaced, so only deleted data can free space later.
         drop(store);
         let store = open(&options).unwrap();
