@@ -117,6 +117,8 @@ impl Front {
             tracer: tracer.clone(),
             builtin: Arc::new(builtin.collect()),
             plugins: Arc::clone(plugins),
+            probes: Arc::default(),
+            usage: Arc::default(),
             tokens: Arc::new(Tokens::new(key)),
             security: Arc::clone(security),
             calls,

@@ -10,6 +10,8 @@ use crate::os::lifecycle::Lifecycle;
 use crate::security::Security;
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::pace::StreamLimits;
+use crate::service::tombstones::Probes;
+use crate::service::usage::{Sampler, Source};
 use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
@@ -76,6 +78,10 @@ pub struct Handle {
     /// The name, hash and role of each built-in resolver and data type.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
     pub plugins: Arc<Plugins>,
+    /// Finds out which resolvers allow tombstones to be purged.
+    pub probes: Arc<Probes>,
+    /// Estimates the size of each keyspace.
+    pub usage: Arc<Sampler>,
     /// Signs and verifies context tokens and session tokens.
     pub tokens: Arc<Tokens>,
     /// TLS, credentials, rate limits and the audit log.
@@ -163,6 +169,12 @@ impl Handle {
         let (started, stats) = oneshot::channel();
         self.operators.try_send(OperatorCall::Scrub(ScrubCall { partition, started })).ok()?;
         stats.await.ok()
+    }
+
+    /// What [`Self::usage`] samples. `None` until the node serves requests.
+    pub(crate) fn usage_source(&self) -> Option<Source> {
+        let opened = self.lifecycle.opened.get().filter(|_| self.lifecycle.is_running())?;
+        Some(Source { node: self.node, store: Arc::clone(&opened.store), state: self.state.load_full() })
     }
 
     /// The storage engine's statistics. All are zero until the store is open.

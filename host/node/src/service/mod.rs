@@ -3,6 +3,8 @@
 pub mod pace;
 pub mod call;
 pub mod view;
+pub mod usage;
+pub mod tombstones;
 pub mod handle;
 pub(crate) mod stream;
 pub mod scan;

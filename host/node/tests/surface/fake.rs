@@ -171,6 +171,8 @@ impl FakeNode {
                 builtin("pn-counter", 4, Role::DataType),
             ]),
             plugins: plugins(),
+            probes: Arc::default(),
+            usage: Arc::default(),
             tokens: Arc::new(Tokens::new(&CLUSTER_KEY.into())),
             security: security(Settings::default()),
             calls,

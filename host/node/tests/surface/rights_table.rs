@@ -20,7 +20,7 @@ use tonic_prost::ProstCodec;
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
-    ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces"),
+    ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
     ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
     ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply"),
@@ -31,7 +31,7 @@ const TABLE: [(&str, &str); 18] = [
     ("---OA", "Admin/Diagnose, GET /v1/admin/diagnosis"),
     ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts"),
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
-    ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub"),
+    ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
     ("----A", "Access/Change, Access/List"),

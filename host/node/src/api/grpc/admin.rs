@@ -9,6 +9,7 @@ mod copies;
 mod shadows;
 mod plugins;
 mod scrub;
+mod space;
 mod store;
 mod status;
 
@@ -17,6 +18,7 @@ use crate::observe::metrics::Surface;
 use crate::security::{Action, Caller};
 use crate::service::convert::Checker;
 use crate::service::handle::Handle;
+use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use keyspaces::keyspace_response;
 use keyspaces::named;
@@ -84,7 +86,7 @@ impl AdminService {
         match self.propose_with_free_name(&keyspace.name, entry).await? {
             Applied::Keyspace(id) => {
                 self.handle.plugins.prepare(&keyspace).await;
-                Ok(self.keyspace_response(id, &keyspace, keyspace.copies()))
+                Ok(self.with_tombstones(self.keyspace_response(id, &keyspace, keyspace.copies())).await)
             }
             Applied::Done | Applied::Opened(_) => Err(Fault::wrong_answer()),
         }
@@ -199,6 +201,7 @@ fn progress(handle: Handle, before: SyncStats) -> BoxStream<'static, Result<Repa
 impl Admin for AdminService {
     type RepairStream = BoxStream<'static, Result<RepairProgress, Status>>;
     type ScrubStream = BoxStream<'static, Result<ScrubProgress, Status>>;
+    type CompactStream = BoxStream<'static, Result<v1::CompactProgress, Status>>;
     type InstallPluginStream = BoxStream<'static, Result<InstallPluginProgress, Status>>;
 
     async fn repair(&self, request: Request<RepairRequest>) -> Result<Response<Self::RepairStream>, Status> {
@@ -213,6 +216,14 @@ impl Admin for AdminService {
         };
         let before = self.answer(started)?.into_inner();
         Ok(Response::new(scrub::progress(self.handle.clone(), before)))
+    }
+
+    async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<Self::CompactStream>, Status> {
+        self.answer(self.start_compaction())
+    }
+
+    async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
+        self.answer(self.estimate_usage(&*Caller::of(&request)?).await)
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -268,7 +279,8 @@ impl Admin for AdminService {
         let (caller, latest) = (Caller::of(&request)?, self.committed_state());
         let permit = caller.permit(&latest);
         let visible = state.keyspaces.iter().filter(|(_, keyspace)| permit.shows_keyspace(&keyspace.name));
-        Ok(Response::new(ListKeyspacesResponse { keyspaces: visible.map(response).collect() }))
+        let keyspaces = join_all(visible.map(|keyspace| self.with_tombstones(response(keyspace)))).await;
+        Ok(Response::new(ListKeyspacesResponse { keyspaces }))
     }
 
     async fn alter_keyspace(

@@ -27,7 +27,7 @@ const LOGIN_BYTES_MAX: usize = 8 << 10;
 static CONTRACTS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(mks_proto::FILE_DESCRIPTOR_SET).expect("the build has compiled them"));
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 11] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
@@ -44,6 +44,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 10] {
         ("/v1/admin/moves", call!(moves, "MovesResponse")),
         ("/v1/admin/epochs", call!(epochs, "EpochsResponse")),
         ("/v1/admin/keyspaces", call!(list_keyspaces, "ListKeyspacesResponse")),
+        ("/v1/admin/usage", call!(usage, "UsageResponse")),
         ("/v1/admin/plugins", call!(list_plugins, "ListPluginsResponse")),
         ("/v1/admin/conflicts", call!(list_conflicts, "ListConflictsResponse")),
         ("/v1/admin/ring", get(ring)),

@@ -70,6 +70,11 @@ impl Shadows {
         }
     }
 
+    /// Calls resolvers without an effect on their statistics or their quarantine.
+    pub(crate) fn dry_runner(&self) -> &dyn Resolve {
+        &*self.runner
+    }
+
     /// Reads the candidate plugins from the cluster state, and starts or stops the thread that runs them.
     pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));

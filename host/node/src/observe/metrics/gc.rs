@@ -27,7 +27,7 @@ impl Counters {
                 "Epoch up to which all partitions are sealed, so that their tombstones can be removed",
             ),
             purging: gauge(r, "purging_partitions", "Sealed partitions whose tombstones this node is still removing"),
-            purged: counter(r, "tombstones_purged", "Tombstones removed from the disk of this node"),
+            purged: counter(r, "tombstones_purged", "Tombstones and expired values removed from the disk of this node"),
         }
     }
 

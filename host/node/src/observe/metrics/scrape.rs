@@ -1,6 +1,6 @@
 //! Collects the statistics that other components keep, at each scrape.
 
-use mks_logic::port::{ShadowState, ShadowStats, StoreStats};
+use mks_logic::port::{ReclaimStats, ShadowState, ShadowStats, StoreStats};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -83,9 +83,14 @@ pub(super) fn process_samples() -> Vec<Sample> {
 
 pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
     use SampleKind::{Counter, Gauge};
+    let ReclaimStats { garbage_bytes, compactions, reclaimed_bytes, running } = stats.reclaim;
     let mut samples = vec![
         plain("store_records_estimate", "Records in the store, estimated", Gauge, stats.records_estimate),
         plain("store_disk_bytes", "Size of the store on disk, bytes", Gauge, stats.disk_bytes),
+        plain("store_garbage_bytes", "Space that a compaction would free, estimated, bytes", Gauge, garbage_bytes),
+        plain("store_compacting", "1 while a compaction for deleted data runs", Gauge, running.is_some().into()),
+        plain("store_compactions", "Compactions for deleted data that have ended", Counter, compactions),
+        plain("store_reclaimed_bytes", "Space that these compactions have freed, bytes", Counter, reclaimed_bytes),
         plain("store_batches", "Batches written to the store", Counter, stats.batches),
         plain("store_fsyncs", "Fsyncs of the store", Counter, stats.fsyncs),
         plain(

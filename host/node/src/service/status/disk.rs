@@ -14,13 +14,16 @@ pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
 
 fn space(handle: &Handle, DiskSpace { free_bytes, reserve_bytes }: DiskSpace) -> Option<Warning> {
     let (code, state) = if free_bytes < reserve_bytes {
-        (Code::DiskFull, "less than storage.reserve_bytes is free, so the node refuses writes")
+        (Code::DiskFull, "less than storage.reserve_bytes is free, so the node refuses writes other than deletes")
     } else if free_bytes < 2 * reserve_bytes {
         (Code::DiskLow, "less than twice storage.reserve_bytes is free. Below the reserve, the node refuses writes")
     } else {
         return None;
     };
-    let text = format!("the disk of this node is almost full: {state}. Use a larger disk, or move data to other nodes");
+    let text = format!(
+        "the disk of this node is almost full: {state}. Run `mks storage compact`, delete keys, drop a keyspace, use a \
+         larger disk, or move data to other nodes"
+    );
     Some(code.warn_on(handle.node, text, format!("df -h {}", quoted(&handle.site.data_dir.to_string_lossy()))))
 }
 

@@ -5,6 +5,7 @@ use super::warnings;
 use crate::format::warning::{Code, severity_word};
 use crate::observe::metrics::{Sample, SampleKind, plain};
 use crate::service::handle::Handle;
+use crate::service::usage::Totals;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{MemberState, State};
 use mks_logic::model::id::NodeId;
@@ -43,6 +44,7 @@ pub fn gauges(handle: &Handle) -> Vec<Sample> {
         samples.push(gauge("disk_reserve_bytes", "With less free space, writes are refused", disk.reserve_bytes));
     }
     samples.extend(members(handle, &state));
+    samples.extend(keyspaces(handle, &state));
     samples.extend(peers(handle));
     samples.extend(by_code(handle));
     samples
@@ -59,6 +61,28 @@ fn members(handle: &Handle, state: &State) -> Vec<Sample> {
             state.members.iter().filter(|(node, member)| member.state == member_state && is_alive(**node) == alive);
         let labels = vec![("standing", word.to_owned()), ("alive", alive.to_string())];
         samples.push(Sample { labels, ..gauge("members", "Members, as this node sees them", all.count() as u64) });
+    }
+    samples
+}
+
+/// The size of this node's copies of each keyspace, from the latest sample of the store.
+fn keyspaces(handle: &Handle, state: &State) -> Vec<Sample> {
+    let Some(usage) = handle.usage_source().and_then(|source| handle.usage.latest(source)) else { return Vec::new() };
+    let mut samples = Vec::new();
+    for (id, keyspace) in &state.keyspaces {
+        let Some(estimate) = usage.keyspaces.get(id) else { continue };
+        let Totals { keys, live_bytes, dead_bytes } = estimate.node;
+        let is_purged = handle.probes.known_reason(state, keyspace.purge_rule()).is_none();
+        let reclaimable = if is_purged { dead_bytes } else { 0 };
+        let is_low = estimate.is_lower_bound || usage.has_missed_data;
+        let of_keyspace = [
+            gauge("keyspace_keys", "Keys with a value on this node, estimated", keys),
+            gauge("keyspace_bytes", "Size of the records on this node, estimated, bytes", live_bytes + dead_bytes),
+            gauge("keyspace_reclaimable_bytes", "Tombstones and expired values to be purged, bytes", reclaimable),
+            gauge("keyspace_lower_bound", "1 if a large partition key may make the estimates too low", is_low.into()),
+        ];
+        let labels = vec![("keyspace", keyspace.name.clone())];
+        samples.extend(of_keyspace.map(|sample| Sample { labels: labels.clone(), ..sample }));
     }
     samples
 }

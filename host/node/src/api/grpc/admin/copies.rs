@@ -39,7 +39,8 @@ impl AdminService {
                 }
                 done => {
                     done?;
-                    return Ok(altered_response(&self.committed_state(), id, in_force, keyspace));
+                    let altered = altered_response(&self.committed_state(), id, in_force, keyspace);
+                    return Ok(self.with_tombstones(altered).await);
                 }
             }
         }

@@ -188,5 +188,6 @@ pub(super) fn keyspace_response(
         }),
         plan: None,
         waits: Vec::new(),
+        tombstones_stay: String::new(),
     }
 }

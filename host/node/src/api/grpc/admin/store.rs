@@ -12,6 +12,7 @@ pub(super) fn status(stats: StoreStats, adapter: &str) -> StoreStatus {
         batches: stats.batches,
         fsyncs: stats.fsyncs,
         stall_us: stats.stall_us,
+        garbage_bytes: stats.reclaim.garbage_bytes,
         shadow: stats.shadow.map(shadow),
     }
 }

@@ -1,0 +1,78 @@
+//! Reports the space that keyspaces use, and compacts the store.
+
+use super::{AdminService, PROGRESS_PERIOD};
+use crate::format::fault::{Fault, Reason};
+use crate::security::Caller;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use mks_logic::cluster::access::Right;
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::protocol::error::OpError;
+use mks_proto::v1::{CompactProgress, KeyspaceResponse, KeyspaceUsage, UsageResponse};
+use std::sync::Arc;
+use tonic::Status;
+
+impl AdminService {
+    /// Adds the reason why the keyspace's tombstones stay, if they do.
+    pub(super) async fn with_tombstones(&self, response: KeyspaceResponse) -> KeyspaceResponse {
+        let (handle, state) = (&self.handle, self.committed_state());
+        let reason = handle.probes.why_kept(&handle.plugins, &state, KeyspaceId(response.id)).await;
+        KeyspaceResponse { tombstones_stay: reason.unwrap_or_default().to_owned(), ..response }
+    }
+
+    /// Estimates the keyspaces that the caller may read. The right `observe` shows all.
+    pub(super) async fn estimate_usage(&self, caller: &Caller) -> Result<UsageResponse, Fault> {
+        let handle = &self.handle;
+        let source = handle.usage_source().ok_or(OpError::NotAdmitted)?;
+        let state = Arc::clone(&source.state);
+        let sample = handle.usage.fresh(source).await.map_err(|error| {
+            Fault::new(Reason::Internal, format!("can't estimate the size of the keyspaces: {error}"))
+        })?;
+        let is_visible = |name: &str| {
+            let latest = caller.state();
+            let permit = caller.permit(&latest);
+            permit.shows(Right::Observe, "") || permit.shows(Right::Read, name)
+        };
+        let mut keyspaces = Vec::new();
+        for (id, keyspace) in &state.keyspaces {
+            let Some(estimate) = sample.keyspaces.get(id).filter(|_| is_visible(&keyspace.name)) else { continue };
+            let is_purged = handle.probes.why_kept(&handle.plugins, &state, *id).await.is_none();
+            let totals = estimate.cluster;
+            keyspaces.push(KeyspaceUsage {
+                id: id.0,
+                name: keyspace.name.clone(),
+                keys: totals.keys,
+                bytes: totals.live_bytes + totals.dead_bytes,
+                reclaimable_bytes: if is_purged { totals.dead_bytes } else { 0 },
+                exact: estimate.is_exact,
+                lower_bound: estimate.is_lower_bound || sample.has_missed_data,
+            });
+        }
+        Ok(UsageResponse { node: handle.node.0, keyspaces })
+    }
+
+    /// Starts a compaction, and streams its progress until it has ended or the node stops.
+    pub(super) fn start_compaction(&self) -> Result<BoxStream<'static, Result<CompactProgress, Status>>, Fault> {
+        let store = &self.handle.lifecycle.opened.get().ok_or(OpError::NotAdmitted)?.store;
+        let before = store.stats();
+        let (disk_bytes_before, reclaimed_before) = (before.disk_bytes, before.reclaim.reclaimed_bytes);
+        let compactions = store.compact();
+        let progress = stream::unfold(Some(self.handle.clone()), move |handle| async move {
+            let handle = handle.filter(|handle| !handle.lifecycle.is_draining())?;
+            tokio::time::sleep(PROGRESS_PERIOD).await;
+            let now = handle.store_stats();
+            let (processed_bytes, total_bytes) = now.reclaim.running.unwrap_or_default();
+            let done = now.reclaim.compactions >= compactions;
+            let progress = CompactProgress {
+                node: handle.node.0,
+                done,
+                processed_bytes,
+                total_bytes,
+                reclaimed_bytes: now.reclaim.reclaimed_bytes.saturating_sub(reclaimed_before),
+                disk_bytes_before,
+                disk_bytes: now.disk_bytes,
+            };
+            Some((Ok(progress), (!done).then_some(handle)))
+        });
+        Ok(progress.boxed())
+    }
+}

@@ -1,0 +1,57 @@
+//! Explains why the tombstones of a keyspace are not purged.
+
+use crate::cluster::plugins::Plugins;
+use mks_logic::cluster::{PURGE_LEVEL, PurgeRule, State};
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::port::ResolverHash;
+use mks_logic::replica::purge::yields_to_later_writes;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may decide about any later write";
+const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results";
+const QUARANTINED: &str = "its resolver is in quarantine";
+const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";
+
+/// Caches the result of [`yields_to_later_writes`] for each resolver.
+#[derive(Debug, Default)]
+pub struct Probes(Mutex<BTreeMap<ResolverHash, bool>>);
+
+impl Probes {
+    /// Why the tombstones of a keyspace stay. `None` if they are purged, or if this node can't run the resolver.
+    pub async fn why_kept(&self, plugins: &Arc<Plugins>, state: &State, id: KeyspaceId) -> Option<&'static str> {
+        let rule = state.keyspaces.get(&id)?.purge_rule();
+        if let PurgeRule::IfResolverYields(resolver) = rule {
+            self.probe(plugins, resolver).await;
+        }
+        self.known_reason(state, rule)
+    }
+
+    /// Like [`Self::why_kept`], but calls no resolver. One that was not probed yet counts as purging.
+    pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
+        match rule {
+            PurgeRule::Latest => None,
+            PurgeRule::Never => Some(MERGES_AT_WRITE),
+            PurgeRule::IfResolverYields(ResolverHash::NONE) => Some(QUARANTINED),
+            PurgeRule::IfResolverYields(resolver) if self.results().get(&resolver) == Some(&false) => {
+                Some(TOMBSTONE_WINS)
+            }
+            PurgeRule::IfResolverYields(_) | PurgeRule::Causal => (state.level < PURGE_LEVEL).then_some(NOT_UPGRADED),
+        }
+    }
+
+    async fn probe(&self, plugins: &Arc<Plugins>, resolver: ResolverHash) {
+        if self.results().contains_key(&resolver) {
+            return;
+        }
+        let plugins = Arc::clone(plugins);
+        let probe = move || yields_to_later_writes(plugins.shadows().dry_runner(), resolver);
+        if let Ok(Some(yields)) = tokio::task::spawn_blocking(probe).await {
+            self.results().insert(resolver, yields);
+        }
+    }
+
+    fn results(&self) -> MutexGuard<'_, BTreeMap<ResolverHash, bool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,113 @@
+//! Estimates the keys and bytes of each keyspace from a sample of this node's store.
+//!
+//! A sample is only taken when a client or a scrape asks for it, and at most one at a time.
+
+mod sample;
+
+pub use sample::{Estimate, Sample, Totals};
+
+use crate::os::{clock, priority};
+use arc_swap::ArcSwapOption;
+use mks_logic::cluster::State;
+use mks_logic::model::id::NodeId;
+use mks_logic::port::{Store, StoreError};
+use sample::BUDGET;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+
+/// How long a request may be answered from a costly sample, although the store has changed.
+const REQUEST_AGE_MAX: Duration = Duration::from_secs(10);
+/// The shortest time between two samples that scrapes start.
+const SCRAPE_PERIOD: Duration = Duration::from_secs(60);
+
+/// What a sample is taken from.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "a store has none")]
+pub struct Source {
+    pub node: NodeId,
+    pub store: Arc<dyn Store>,
+    pub state: Arc<State>,
+}
+
+/// A sample, and what it depends on.
+#[derive(Debug)]
+struct Cached {
+    sample: Arc<Sample>,
+    taken: Instant,
+    /// The store's number of batches and the cluster's epoch before the sample was taken.
+    changes: (u64, u64),
+}
+
+impl Source {
+    fn changes(&self) -> (u64, u64) {
+        (self.store.stats().batches, self.state.epoch.0)
+    }
+}
+
+impl Cached {
+    /// Whether a new sample would have the same result.
+    fn is_current(&self, source: &Source) -> bool {
+        self.changes == source.changes() && clock::wall_ms() < self.sample.next_expiry_ms
+    }
+}
+
+/// Takes samples, and caches the latest one.
+#[derive(Debug, Default)]
+pub struct Sampler {
+    latest: ArcSwapOption<Cached>,
+    /// Locked while a sample is taken. Holds the start of the latest attempt, which may have failed.
+    attempt: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Sampler {
+    /// Returns a sample for a request. If the store is small, the sample includes all earlier writes.
+    ///
+    /// # Errors
+    /// When the store can't read, or no thread can be started.
+    pub async fn fresh(self: &Arc<Self>, source: Source) -> Result<Arc<Sample>, StoreError> {
+        let attempt = Arc::clone(&self.attempt).lock_owned().await;
+        if let Some(cached) = self.latest.load_full()
+            && (cached.is_current(&source) || cached.sample.was_costly && cached.taken.elapsed() < REQUEST_AGE_MAX)
+        {
+            return Ok(Arc::clone(&cached.sample));
+        }
+        let taken = self.start(source, attempt).await;
+        taken.map_err(|_| StoreError::Io("the thread that samples the store has failed".to_owned()))?
+    }
+
+    /// Returns the latest sample without waiting. Starts a new one for later scrapes if that is due.
+    pub fn latest(self: &Arc<Self>, source: Source) -> Option<Arc<Sample>> {
+        let cached = self.latest.load_full();
+        if !cached.as_ref().is_some_and(|cached| cached.is_current(&source))
+            && let Ok(attempt) = Arc::clone(&self.attempt).try_lock_owned()
+            && attempt.is_none_or(|began| began.elapsed() >= SCRAPE_PERIOD)
+        {
+            drop(self.start(source, attempt));
+        }
+        cached.map(|cached| Arc::clone(&cached.sample))
+    }
+
+    /// Takes a sample on a thread of low priority.
+    fn start(
+        self: &Arc<Self>,
+        source: Source,
+        mut attempt: OwnedMutexGuard<Option<Instant>>,
+    ) -> oneshot::Receiver<Result<Arc<Sample>, StoreError>> {
+        let (sampler, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        let work = move || {
+            priority::lower();
+            let (taken, changes) = (Instant::now(), source.changes());
+            *attempt = Some(taken);
+            let result = sample::take(&*source.store, &source.state, source.node, clock::wall_ms(), BUDGET);
+            let result = result.map(Arc::new);
+            let cached = result.as_ref().ok().map(|sample| Cached { sample: Arc::clone(sample), taken, changes });
+            sampler.latest.store(cached.map(Arc::new));
+            drop(sender.send(result));
+        };
+        // If the thread does not start, the receiver reports that the sender is gone.
+        drop(thread::Builder::new().name("mks-usage".to_owned()).spawn(work));
+        receiver
+    }
+}

@@ -1,0 +1,295 @@
+//! Reads a bounded sample of the store, and scales it to estimates for each keyspace.
+//!
+//! The store is ordered by the hash of the partition key, so any run of whole buckets is a uniform sample. The scan
+//! reads partition after partition until its budget is spent. A store that fits the budget is counted exactly.
+
+use bytes::Bytes;
+use mks_logic::cluster::{PurgeRule, State};
+use mks_logic::model::id::{BUCKETS, Key, KeyspaceId, NodeId, PartitionId, Place};
+use mks_logic::model::record::Record;
+use mks_logic::port::{Read, Store, StoreError, StoreStats, Table};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+/// A sample ends with the bucket in which it has read this amount.
+pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
+/// One partition key may use this fraction of the budget. Its remaining sort keys are skipped.
+const KEY_SHARE: u64 = 4;
+/// A sample that uses this fraction of the budget is too costly to repeat for each request.
+const COSTLY_SHARE: u64 = 10;
+/// A sample has missed data if the engine reports this multiple of both its records and its bytes.
+const MISSED_FACTOR: u64 = 4;
+
+/// An amount of reading.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Cost {
+    records: u64,
+    bytes: u64,
+}
+
+impl Cost {
+    const fn add(&mut self, bytes: u64) {
+        self.records += 1;
+        self.bytes += bytes;
+    }
+
+    /// Whether this cost is at least the fraction `1 / share` of `budget`.
+    const fn reaches(self, budget: Self, share: u64) -> bool {
+        self.records * share >= budget.records || self.bytes * share >= budget.bytes
+    }
+}
+
+/// The sizes of some records of one keyspace. Bytes include keys and metadata, before compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The keys that have a value. Each sort key counts.
+    pub keys: u64,
+    /// The size of the records that have a value.
+    pub live_bytes: u64,
+    /// The size of the records that are deleted or have expired.
+    pub dead_bytes: u64,
+}
+
+impl Totals {
+    const fn plus(self, other: Self) -> Self {
+        Self {
+            keys: self.keys + other.keys,
+            live_bytes: self.live_bytes + other.live_bytes,
+            dead_bytes: self.dead_bytes + other.dead_bytes,
+        }
+    }
+
+    fn scaled(self, to: u64, from: u64) -> Self {
+        let scale = |count| scale(count, to, from);
+        Self { keys: scale(self.keys), live_bytes: scale(self.live_bytes), dead_bytes: scale(self.dead_bytes) }
+    }
+}
+
+/// Returns `count * to / from`, rounded.
+fn scale(count: u64, to: u64, from: u64) -> u64 {
+    let scaled = (u128::from(count) * u128::from(to) + u128::from(from / 2)) / u128::from(from.max(1));
+    u64::try_from(scaled).unwrap_or(u64::MAX)
+}
+
+/// The estimated size of one keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Estimate {
+    /// The copies on this node.
+    pub node: Totals,
+    /// The whole cluster, with each key counted once.
+    pub cluster: Totals,
+    /// Whether the sample has read every key of the cluster.
+    pub is_exact: bool,
+    /// Whether the sample has skipped a part of a large partition key, so that the totals are too low.
+    pub is_lower_bound: bool,
+}
+
+/// The result of one sample.
+#[derive(Debug)]
+pub struct Sample {
+    /// The keyspaces of which the sample covers at least one bucket.
+    pub keyspaces: BTreeMap<KeyspaceId, Estimate>,
+    /// Whether the engine holds far more than the sample suggests, as with a large partition key outside the sample.
+    pub has_missed_data: bool,
+    /// The earliest time at which a sampled value expires, in Unix milliseconds.
+    pub(super) next_expiry_ms: u64,
+    /// Whether the sample has used more than a small part of its budget.
+    pub(super) was_costly: bool,
+}
+
+/// What the scan has found of one keyspace.
+#[derive(Debug, Default)]
+struct Tally {
+    totals: Totals,
+    /// The first partition key that exceeded its share of the budget. It may be the only one, so it is not scaled.
+    outlier: Option<Totals>,
+    /// The number of buckets read.
+    buckets: u64,
+}
+
+/// The partition key that the scan is reading.
+#[derive(Default)]
+struct Run {
+    /// The start that the engine keys of all its sort keys share.
+    prefix: Vec<u8>,
+    keyspace: KeyspaceId,
+    totals: Totals,
+    cost: Cost,
+}
+
+/// Why the scan of a partition has stopped before its end.
+enum Stop {
+    /// The current partition key has used its share of the budget.
+    LargeKey,
+    /// The budget is spent, after this number of buckets of the partition.
+    Spent(u64),
+}
+
+struct Scan {
+    budget: Cost,
+    wall_ms: u64,
+    cost: Cost,
+    next_expiry_ms: u64,
+    tallies: BTreeMap<KeyspaceId, Tally>,
+    run: Run,
+    /// The bucket of the last record that was read.
+    bucket: u16,
+    /// Whether the scan had to stop inside a bucket.
+    is_cut: bool,
+}
+
+/// The keyspaces that a node stores in one partition.
+type Held = BTreeMap<KeyspaceId, PurgeRule>;
+
+impl Scan {
+    fn new(budget: Cost, wall_ms: u64) -> Self {
+        let (cost, tallies, run) = Default::default();
+        Self { budget, wall_ms, cost, next_expiry_ms: u64::MAX, tallies, run, bucket: 0, is_cut: false }
+    }
+
+    /// Reads a partition from its start, and returns the number of buckets that fitted the budget.
+    fn partition(&mut self, store: &dyn Read, partition: PartitionId, held: &Held) -> Result<u64, StoreError> {
+        let mut start = partition.0.to_be_bytes().to_vec();
+        let end = [partition.0.to_be_bytes(), (BUCKETS as u16).to_be_bytes()].concat();
+        let buckets = loop {
+            let mut stop = None;
+            store.scan(Table::Records, &start, Some(&end), &mut |key, value| {
+                stop = self.visit(key, value, held);
+                if stop.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            match stop {
+                None => break BUCKETS.into(),
+                Some(Stop::Spent(buckets)) => break buckets,
+                Some(Stop::LargeKey) => start = self.skip_run(),
+            }
+        };
+        self.end_run();
+        for keyspace in held.keys() {
+            self.tallies.entry(*keyspace).or_default().buckets += buckets;
+        }
+        Ok(buckets)
+    }
+
+    fn visit(&mut self, engine_key: &[u8], value: &[u8], held: &Held) -> Option<Stop> {
+        let (key, place) = (Key::from_engine_key(engine_key)?, Place::of_engine_key(engine_key)?);
+        if self.cost.reaches(self.budget, 1) {
+            let twice = Cost { records: 2 * self.budget.records, bytes: 2 * self.budget.bytes };
+            self.is_cut = place.bucket == self.bucket && self.cost.reaches(twice, 1);
+            if place.bucket != self.bucket || self.is_cut {
+                return Some(Stop::Spent(u64::from(place.bucket) + u64::from(self.is_cut)));
+            }
+        }
+        let prefix = &engine_key[..engine_key.len() - key.sort_key.len()];
+        if prefix != self.run.prefix {
+            self.end_run();
+            self.run = Run { prefix: prefix.to_vec(), keyspace: key.keyspace, ..Run::default() };
+        } else if self.run.cost.reaches(self.budget, KEY_SHARE) {
+            return Some(Stop::LargeKey);
+        }
+        let bytes = (engine_key.len() + value.len()) as u64;
+        self.bucket = place.bucket;
+        self.cost.add(bytes);
+        self.run.cost.add(bytes);
+        // Dropped keyspaces and copies that have moved away count for no keyspace. The scrub reports damaged records.
+        let (rule, record) = (held.get(&key.keyspace)?, Record::decode(&Bytes::copy_from_slice(value)).ok()?);
+        let is_dead = match rule {
+            PurgeRule::Latest => record.last_write().is_none_or(|version| version.is_absent(self.wall_ms)),
+            _ => record.is_absent(self.wall_ms),
+        };
+        let totals = &mut self.run.totals;
+        if is_dead {
+            totals.dead_bytes += bytes;
+        } else {
+            totals.keys += 1;
+            totals.live_bytes += bytes;
+        }
+        let expiries = record.versions().iter().map(|version| version.expires_ms);
+        self.next_expiry_ms = expiries.filter(|ms| *ms > self.wall_ms).fold(self.next_expiry_ms, u64::min);
+        None
+    }
+
+    fn end_run(&mut self) {
+        let Run { keyspace, totals, .. } = std::mem::take(&mut self.run);
+        let tally = self.tallies.entry(keyspace).or_default();
+        tally.totals = tally.totals.plus(totals);
+    }
+
+    /// Ends a partition key early, and returns the engine key that follows all its sort keys.
+    fn skip_run(&mut self) -> Vec<u8> {
+        let (mut next, tally) = (self.run.prefix.clone(), self.tallies.entry(self.run.keyspace).or_default());
+        if tally.outlier.is_none() && self.run.totals != Totals::default() {
+            tally.outlier = Some(std::mem::take(&mut self.run.totals));
+        }
+        self.end_run();
+        // The prefix ends with the terminator of the partition key, 00 01.
+        if let Some(last) = next.last_mut() {
+            *last += 1;
+        }
+        next
+    }
+
+    /// Reads the given partitions until the budget is spent, and returns the number of buckets read.
+    fn partitions(&mut self, store: &dyn Read, owned: &[(PartitionId, Held)]) -> Result<u64, StoreError> {
+        let mut buckets = 0;
+        for (partition, held) in owned {
+            if self.cost.reaches(self.budget, 1) {
+                break;
+            }
+            buckets += self.partition(store, *partition, held)?;
+        }
+        Ok(buckets)
+    }
+
+    /// Scales the tallies to the `owned` partitions, and to all `partitions` of the cluster.
+    fn estimates(&self, owned: &[(PartitionId, Held)], partitions: u64) -> BTreeMap<KeyspaceId, Estimate> {
+        let all = partitions * u64::from(BUCKETS);
+        let estimate = |(keyspace, tally): (&KeyspaceId, &Tally)| {
+            let here = owned.iter().filter(|(_, held)| held.contains_key(keyspace)).count() as u64;
+            let scaled = |to| tally.totals.scaled(to, tally.buckets).plus(tally.outlier.unwrap_or_default());
+            let is_lower_bound = tally.outlier.is_some() || self.is_cut;
+            let (node, cluster) = (scaled(here * u64::from(BUCKETS)), scaled(all));
+            (*keyspace, Estimate { node, cluster, is_exact: tally.buckets == all && !is_lower_bound, is_lower_bound })
+        };
+        self.tallies.iter().filter(|(_, tally)| tally.buckets > 0).map(estimate).collect()
+    }
+
+    /// Whether the engine holds far more than the `read` buckets suggest for all `owned` buckets. The engine's numbers
+    /// include old versions and fixed files, so only a large difference in both counts.
+    fn has_missed_data(&self, stats: &StoreStats, read: u64, owned: u64) -> bool {
+        let limit = |count| scale(count, owned * MISSED_FACTOR, read);
+        read < owned
+            && stats.records_estimate > limit(self.cost.records)
+            && stats.disk_bytes.saturating_sub(stats.reclaim.garbage_bytes) > limit(self.cost.bytes)
+    }
+}
+
+/// Samples the partitions from which `node` serves reads.
+pub(super) fn take(
+    store: &dyn Store,
+    state: &State,
+    node: NodeId,
+    wall_ms: u64,
+    budget: Cost,
+) -> Result<Sample, StoreError> {
+    let held = |partition| -> Held {
+        let here = state.keyspaces.iter().filter(|(id, _)| state.owners_of(partition, **id).read.contains(&node));
+        here.map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect()
+    };
+    let mut owned: Vec<_> = state.partitions().map(|partition| (partition, held(partition))).collect();
+    let partitions = owned.len() as u64;
+    owned.retain(|(_, held)| !held.is_empty());
+    // A keyspace with few copies is in only some of the node's partitions. Those come first, so the sample has it.
+    owned.sort_by_key(|(_, held)| Reverse(held.len()));
+    let mut scan = Scan::new(budget, wall_ms);
+    let read = scan.partitions(store, &owned)?;
+    Ok(Sample {
+        keyspaces: scan.estimates(&owned, partitions),
+        has_missed_data: scan.has_missed_data(&store.stats(), read, owned.len() as u64 * u64::from(BUCKETS)),
+        next_expiry_ms: scan.next_expiry_ms,
+        was_costly: scan.cost.reaches(budget, COSTLY_SHARE),
+    })
+}
+
+#[cfg(test)]
+mod tests;
