@@ -5,15 +5,18 @@ use crate::failure::Failure;
 use crate::keyspace_drop::{DropArgs, drop_keyspace};
 use crate::moves::{self, Until};
 use crate::node::{PlanArgs, plan_json, plan_text};
+use crate::older::if_supported;
 use crate::output::{Output, table};
 use crate::units;
 use clap::{Args, Subcommand};
 use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
-    self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, ListKeyspacesRequest,
+    self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, KeyspaceUsage,
+    ListKeyspacesRequest, UsageRequest,
 };
 use serde_json::{Value, json};
+use std::fmt::Write as _;
 use std::time::Duration;
 
 type Admin = AdminClient<Channel>;
@@ -31,7 +34,7 @@ pub(super) enum KeyspaceCommand {
         #[command(flatten)]
         definition: DefinitionArgs,
     },
-    /// Show all keyspaces
+    /// Show all keyspaces, with estimates of their keys and bytes
     List,
     /// Change a keyspace; options that you leave out keep their value
     Alter {
@@ -71,7 +74,7 @@ pub(super) struct DefinitionArgs {
     /// Data type, instead of a resolver: clients change values by operations that merge without conflicts. One of
     /// g-counter, pn-counter, or-set, lww-map, max, hyperloglog, or NAME@VERSION of a plugin. Later, only its version
     /// can change
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["resolver", "ttl"])]
+    #[arg(long, value_name = "NAME", conflicts_with = "resolver")]
     datatype: Option<String>,
 }
 
@@ -105,13 +108,46 @@ pub(super) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
             alter(client, definition.definition(name, *n), *how, output).await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
-        KeyspaceCommand::List => {
-            let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-            let all = client.admin(Retry::Read, ask).await?.keyspaces;
-            let json: Vec<_> = all.iter().map(keyspace_json).collect();
-            output.result(&json, |_| keyspaces_text(&all))
-        }
+        KeyspaceCommand::List => list(client, output).await,
     }
+}
+
+async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
+    let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+    let all = client.admin(Retry::Read, ask).await?.keyspaces;
+    let ask = |mut admin: Admin| async move { if_supported(admin.usage(UsageRequest {}).await) };
+    // The definitions are useful without the sizes.
+    let usage = client.admin(Retry::Read, ask).await.unwrap_or_else(|error| {
+        output.remark(&format!("the sizes of the keyspaces are unknown: {error}"));
+        None
+    });
+    let usage = usage.unwrap_or_default().keyspaces;
+    let with_usage = |response: &KeyspaceResponse| {
+        let mut json = keyspace_json(response);
+        json["usage"] = usage.iter().find(|usage| usage.id == response.id).map_or(Value::Null, usage_json);
+        json
+    };
+    let json: Vec<_> = all.iter().map(with_usage).collect();
+    output.result(&json, |_| list_text(&all, &usage))
+}
+
+fn usage_json(usage: &KeyspaceUsage) -> Value {
+    json!({
+        "keys": usage.keys, "bytes": usage.bytes, "reclaimable_bytes": usage.reclaimable_bytes,
+        "exact": usage.exact, "lower_bound": usage.lower_bound,
+    })
+}
+
+/// The cells for keys, bytes and reclaimable bytes.
+fn usage_cells(usage: Option<&KeyspaceUsage>) -> [String; 3] {
+    let Some(usage) = usage else { return ["-"; 3].map(str::to_owned) };
+    let mark = match (usage.lower_bound, usage.exact) {
+        (true, _) => ">",
+        (false, true) => "",
+        (false, false) => "~",
+    };
+    [usage.keys.to_string(), units::bytes(usage.bytes), units::bytes(usage.reclaimable_bytes)]
+        .map(|number| format!("{mark}{number}"))
 }
 
 async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, output: &Output) -> Result<(), Failure> {
@@ -155,7 +191,7 @@ fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
 }
 
 fn keyspace_json(response: &KeyspaceResponse) -> Value {
-    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan, .. } = response;
+    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan, tombstones_stay, .. } = response;
     let definition = keyspace.clone().unwrap_or_default();
     json!({
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
@@ -163,19 +199,33 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal, "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
+        "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
     })
 }
 
 fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
-    let mut rows =
-        table(&["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"]);
-    for KeyspaceResponse { id, keyspace, resolver_hash, next, .. } in keyspaces {
+    list_text(keyspaces, &[])
+}
+
+/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty.
+fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String {
+    let settings =
+        ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
+    let sizes: &[&str] = if usage.is_empty() { &[] } else { &["keys", "bytes", "reclaimable"] };
+    let (mut rows, mut remarks) = (table(&[&settings, sizes].concat()), String::new());
+    if usage.iter().any(|usage| usage.lower_bound) {
+        remarks +=
+            "\n> may be far too low: a partition key has too many sort keys to sample. `mks list --count` counts";
+    } else if usage.iter().any(|usage| !usage.exact) {
+        remarks += "\n~ is estimated from a sample. `mks list --count` counts";
+    }
+    for KeyspaceResponse { id, keyspace, resolver_hash, next, tombstones_stay, .. } in keyspaces {
         let definition = keyspace.clone().unwrap_or_default();
         let number = |now: Option<u32>, next: Option<u32>| match (now, next.filter(|next| now != Some(*next))) {
             (Some(now), Some(next)) => format!("{now}, will be {next}"),
             (now, _) => now.map_or_else(String::new, |now| now.to_string()),
         };
-        rows.add_row([
+        let cells = [
             definition.name.clone(),
             id.to_string(),
             number(definition.n, next.map(|next| next.n)),
@@ -186,9 +236,15 @@ fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
             definition.data_type.clone().or(definition.resolver.clone()).unwrap_or_default(),
             if definition.causal() { "yes" } else { "no" }.to_owned(),
             resolver_hash.chars().take(12).collect(),
-        ]);
+        ];
+        let usage = usage_cells(usage.iter().find(|usage| usage.id == *id));
+        rows.add_row(cells.into_iter().chain(usage.into_iter().take(sizes.len())));
+        if !tombstones_stay.is_empty() {
+            // Writing to a String can't fail.
+            let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
+        }
     }
-    rows.to_string()
+    format!("{rows}{remarks}")
 }
 
 #[cfg(test)]

@@ -35,6 +35,8 @@ mod ring;
 mod epoch;
 mod scrub;
 mod repair;
+mod older;
+mod compact;
 mod storage;
 mod keyspace_drop;
 mod keyspace;
@@ -165,7 +167,7 @@ enum Command {
     /// Create, build and check plugins on this machine, and install them on a cluster
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),
-    /// Migrate the data of a stopped node to another engine, or compare two engines
+    /// Compact the store of a running node; migrate or compare the engines of a stopped node
     #[command(subcommand)]
     Storage(storage::StorageCommand),
     /// Create a key file for a new cluster
@@ -211,7 +213,7 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Start(args) => return start::start(&args),
         Command::Config(command) => return start::config(&command, output),
         Command::Keygen(args) => return key::keygen(&args, output),
-        Command::Storage(command) => return storage::storage(&command, output),
+        Command::Storage(storage::StorageCommand::Offline(command)) => return storage::offline(&command, output),
         Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::local(&command, output),
         Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
         Command::Completions { shell } => return manuals::completions(Cli::command(), shell, output),
@@ -257,6 +259,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Epoch => epoch::epoch(client, output).await,
         Command::Repair(args) => repair::repair(client, &args, output).await,
         Command::Scrub(args) => scrub::scrub(client, &args, output).await,
+        Command::Storage(storage::StorageCommand::Compact) => compact::compact(client, output).await,
         Command::Keyspace(command) => keyspace::keyspace(client, &command, output).await,
         Command::Bench(args) => bench::bench(client, &args, output).await,
         Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(client, &command, output).await,

@@ -10,6 +10,9 @@ use mks_proto::v1::{MemberStatus, SealStatus, Severity, Standing, StatusResponse
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
+/// Less reclaimable space than this is not worth a line.
+const GARBAGE_SHOWN_MIN: u64 = 16 << 20;
+
 pub(super) async fn status(client: &Client, output: &Output) -> Result<(), Failure> {
     let status = client.status().await?;
     let members = client.members().await?;
@@ -27,7 +30,8 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
         "store": store.as_ref().map(|store| json!({
             "engine": store.engine, "adapter": store.adapter, "records_estimate": store.records_estimate,
             "disk_bytes": store.disk_bytes, "batches": store.batches, "fsyncs": store.fsyncs,
-            "stall_us": store.stall_us, "shadow": store.shadow.as_ref().map(storage::shadow_json),
+            "garbage_bytes": store.garbage_bytes, "stall_us": store.stall_us,
+            "shadow": store.shadow.as_ref().map(storage::shadow_json),
         })),
         "log": log.as_ref().map(|log| json!({
             "leader": if log.leader == 0 { None } else { Some(log.leader) }, "term": log.term,
@@ -72,6 +76,10 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
             store.fsyncs,
             units::span(store.stall_us / 1_000),
         );
+        if store.garbage_bytes >= GARBAGE_SHOWN_MIN {
+            let garbage = units::bytes(store.garbage_bytes);
+            let _ = writeln!(text, "about {garbage} of the store is deleted data; `mks storage compact` frees it now");
+        }
         if let Some(shadow) = &store.shadow {
             let _ = writeln!(text, "{}", storage::shadow_text(shadow));
         }

@@ -1,4 +1,4 @@
-//! `mks storage`: offline operations on a stopped node's data.
+//! `mks storage`: its subcommands, and those among them that work on a stopped node's data.
 //!
 //! `migrate` copies the data to another engine or adapter chain. `verify` compares the store with its shadow on a
 //! second engine, and `promote` then replaces the store with the shadow.
@@ -26,6 +26,19 @@ use std::time::Instant;
 /// `mks storage`
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum StorageCommand {
+    /// Make a running node return the space of deleted data to the file system now
+    ///
+    /// Acts on the node at --addr, which keeps serving. Nodes also compact by themselves. A compaction frees the space
+    /// of dropped keyspaces, of partitions that have moved away, and of what tombstone GC has purged. If you interrupt
+    /// the command, the compaction continues.
+    Compact,
+    #[command(flatten)]
+    Offline(OfflineCommand),
+}
+
+/// The subcommands that open the data directory of a stopped node.
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum OfflineCommand {
     /// Copy a stopped node's data to another engine, or through other adapters
     Migrate(MigrateArgs),
     /// Compare every entry of a stopped node's store with its shadow, the copy on the engine of storage.shadow
@@ -65,11 +78,11 @@ pub(super) struct MigrateArgs {
     to: Option<String>,
 }
 
-pub(super) fn storage(command: &StorageCommand, output: &Output) -> Result<(), Failure> {
+pub(super) fn offline(command: &OfflineCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        StorageCommand::Migrate(args) => migrate(args, output),
-        StorageCommand::Verify(place) => verify(place, false, output),
-        StorageCommand::Promote(place) => verify(place, true, output),
+        OfflineCommand::Migrate(args) => migrate(args, output),
+        OfflineCommand::Verify(place) => verify(place, false, output),
+        OfflineCommand::Promote(place) => verify(place, true, output),
     }
 }
 
