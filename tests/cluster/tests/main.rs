@@ -52,6 +52,7 @@ mod session;
 mod session_tokens;
 mod merge_at_write;
 mod shadows;
+mod space;
 mod stalls;
 mod storage_shadow;
 mod tutorial;

@@ -8,7 +8,7 @@ use std::ops::Index;
 use std::path::Path;
 
 /// Fields whose values differ between reads, between nodes, or over time.
-const VOLATILE: [&str; 4] = ["context", "epoch", "here", "node"];
+const VOLATILE: [&str; 5] = ["context", "epoch", "here", "node", "usage"];
 
 /// A command with its exit code and its output.
 #[derive(Clone, Debug, PartialEq)]

@@ -12,6 +12,7 @@ mod shapes;
 mod upgrade;
 
 use crate::engines::lacks_rocksdb;
+use crate::space::{SHORT_EPOCHS, listed};
 use answers::{Answer, answer_of};
 use mks_logic::model::record::Record;
 use mks_logic::port::Table;
@@ -160,6 +161,31 @@ async fn assert_opens(name: &str) {
         }
         if case.engine == "fjall" && case.nodes > 1 {
             assert_tombstone(cluster.node(1), "gone");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expired_values_and_tombstones_of_a_release_are_purged() {
+    let case = Case::named("cluster-fjall");
+    for archive in releases(case) {
+        let mut cluster = unpacked(case, &archive);
+        let (hints, answers) = answers::read(&cluster.path(ANSWERS));
+        for node in cluster.nodes() {
+            node.set_arguments(&SHORT_EPOCHS);
+            node.start();
+        }
+        cluster.wait_ready();
+        assert_delivered(&cluster, case, hints).await;
+        // The release left the expired value of "brief", and the tombstones of "lost" and "gone".
+        let has_purged = |node: &Node| {
+            metric_sum(&node.metrics(), "mks_tombstones_purged_total", &[]) >= 3.0
+                && listed(node, "default")["usage"]["reclaimable_bytes"] == 0
+        };
+        let all_have_purged = async |cluster: &Cluster| case.ids().all(|id| has_purged(cluster.node(id)));
+        cluster.eventually("all nodes have purged three records", all_have_purged).await;
+        for answer in &answers {
+            answer.assert_same(&answer_of(cluster.node(3), &answer.command), &archive.display().to_string());
         }
     }
 }
