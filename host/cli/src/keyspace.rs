@@ -196,7 +196,8 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
     json!({
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
         "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
-        "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal, "resolver_hash": resolver_hash, "epoch": epoch,
+        "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
+        "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
         "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
