@@ -19,10 +19,10 @@ use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest,
-    ControlResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, NodeReport, PeerKey,
-    PeerMessage, PutRequest, RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest,
-    SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write,
-    WriteResponse, Written, found, written,
+    ControlResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest,
+    GetResponse, Key, NodeReport, PeerKey, PeerMessage, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read,
+    ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult, Version, ViewRequest, ViewResponse,
+    WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
 };
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -269,6 +269,14 @@ impl Kv for Service {
     }
 
     async fn view(&self, _: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn put_state(&self, _: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn delete_range(&self, _: Request<DeleteRangeRequest>) -> Result<Response<DeleteRangeResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 

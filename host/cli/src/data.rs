@@ -1,7 +1,8 @@
-//! The single-key commands `put`, `get` and `del`.
+//! The single-key commands `put` and `get`, and the options that all data commands share.
 
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::sent_ids;
 use crate::units::{self, VALUE_BYTES_MAX};
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -12,13 +13,16 @@ use mks::format::fault::{Fault, Reason};
 use mks_client::{Client, Durability, durability, duration};
 use mks_proto::context_text;
 use mks_proto::v1::{
-    DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,
+    GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, Show, Version, WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{IsTerminal as _, Read};
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// How long a command waits to learn whether its key has sort keys.
+const MENTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The key that a command reads or changes.
 #[derive(Clone, Debug, Args)]
@@ -34,6 +38,13 @@ pub(super) struct KeyArgs {
 }
 
 impl KeyArgs {
+    /// The partition key and the keyspace, as a user types them in a shell.
+    fn arguments(&self) -> String {
+        let is_plain = self.key.chars().all(|one| one.is_alphanumeric() || "_-.:/@".contains(one));
+        let key = if is_plain { self.key.clone() } else { format!("'{}'", self.key.replace('\'', r"'\''")) };
+        if self.keyspace == "default" { key } else { format!("{key} --keyspace {}", self.keyspace) }
+    }
+
     pub(super) fn key(&self) -> Key {
         Key {
             keyspace: self.keyspace.clone(),
@@ -76,7 +87,7 @@ pub(super) struct ContextArgs {
     /// In a causal keyspace: the context that `mks get` printed. The write replaces exactly the versions that this get
     /// returned
     #[arg(long, value_parser = units::context, value_name = "TOKEN")]
-    context: Option<Bytes>,
+    pub(super) context: Option<Bytes>,
 }
 
 impl WriteArgs {
@@ -94,6 +105,12 @@ impl WriteArgs {
             expires_ms: None,
             session: Bytes::new(),
         }
+    }
+
+    /// The options of a write that may go to a data type. A request id that was sent before marks a retry.
+    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
+        let was_sent = self.request_id.is_some_and(sent_ids::may_be_retry);
+        WriteOptions { retried: self.retried || was_sent, ..self.options(ttl, context) }
     }
 
     pub(super) const fn request_id(&self) -> Option<[u8; 16]> {
@@ -155,24 +172,24 @@ pub(super) async fn put(client: &Client, args: &PutArgs, output: &Output) -> Res
     report_write(&client.put(request).await?, output)
 }
 
-/// `mks del`
-#[derive(Clone, Debug, Args)]
-pub(super) struct DeleteArgs {
-    #[command(flatten)]
-    key: KeyArgs,
-    #[command(flatten)]
-    context: ContextArgs,
-    #[command(flatten)]
-    write: WriteArgs,
+/// Tells the user if a key that was named without --sort has sort keys. `advice` gets the key's command-line arguments.
+/// Prints nothing if the listing fails or is slow, for example because the user may not read.
+pub(super) async fn mention_sort_keys(client: &Client, key: &KeyArgs, output: &Output, advice: fn(&str) -> String) {
+    if !key.sort.is_empty() || output.is_json() {
+        return;
+    }
+    // The smallest sort key that is not empty.
+    let start = Some(Bytes::from_static(&[0]));
+    let (limit, show) = (Some(1), Show::Keys.into());
+    let request = RangeRequest { key: Some(key.key()), start, limit, show, ..RangeRequest::default() };
+    if let Ok(Ok(page)) = tokio::time::timeout(MENTION_TIMEOUT, client.range(request)).await
+        && page.count > 0
+    {
+        output.remark(&format!("note: {}", advice(&key.arguments())));
+    }
 }
 
-pub(super) async fn delete(client: &Client, args: &DeleteArgs, output: &Output) -> Result<(), Failure> {
-    let options = args.write.options(None, args.context.context.as_ref());
-    let request = DeleteRequest { key: Some(args.key.key()), options: Some(options) };
-    report_write(&client.delete(request).await?, output)
-}
-
-fn report_write(written: &WriteResponse, output: &Output) -> Result<(), Failure> {
+pub(super) fn report_write(written: &WriteResponse, output: &Output) -> Result<(), Failure> {
     remark_context(&written.context, output);
     output.result(&write_json(written), |_| {
         let WriteResponse { acks, hints, .. } = written;
@@ -244,7 +261,13 @@ pub(super) struct GetArgs {
 
 pub(super) async fn get(client: &Client, args: &GetArgs, output: &Output) -> Result<(), Failure> {
     let request = GetRequest { key: Some(args.key.key()), options: Some(args.read.options()) };
-    let GetResponse { version, siblings, context, .. } = client.get(request).await?;
+    let found = client.get(request).await?;
+    let advice = |key: &str| format!("this key has sort keys; `mks range {key}` shows them, and --sort reads one");
+    mention_sort_keys(client, &args.key, output, advice).await;
+    print_found(found, output)
+}
+
+fn print_found(GetResponse { version, siblings, context, .. }: GetResponse, output: &Output) -> Result<(), Failure> {
     let Some(version) = version else {
         remark_context(&context, output);
         return Err(Failure::NotFound);

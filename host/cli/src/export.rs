@@ -7,14 +7,14 @@ use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
-use crate::{export_csv, state_file, units};
+use crate::{export_csv, state_file, states, units};
 use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks::format::items::{Detail, json};
 use mks_client::{Client, Scan};
 use mks_proto::context_text;
-use mks_proto::v1::{Item, ScanRequest};
+use mks_proto::v1::{Item, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
@@ -51,6 +51,9 @@ pub(super) struct ExportArgs {
     #[arg(long, default_value_t = 4, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=64))]
     segments: u32,
+    /// Of a data type, export the readable values instead of the states. They can't be imported into that type
+    #[arg(long)]
+    readable: bool,
     /// Continue an export that was interrupted
     #[arg(long)]
     resume: bool,
@@ -63,6 +66,9 @@ pub(super) struct ExportArgs {
 struct Checkpoint {
     keyspace: String,
     format: Format,
+    /// The data type whose states are exported. `None`: the export has values.
+    #[serde(default)]
+    data_type: Option<String>,
     /// The length of the exported file at the checkpoint.
     bytes: u64,
     keys: u64,
@@ -84,7 +90,7 @@ struct Target {
 }
 
 impl Target {
-    fn open(args: &ExportArgs) -> Result<Self, Failure> {
+    fn open(args: &ExportArgs, data_type: Option<String>) -> Result<Self, Failure> {
         let by_name = if args.file.extension().is_some_and(|name| name.eq_ignore_ascii_case("csv")) {
             Format::Csv
         } else {
@@ -92,7 +98,7 @@ impl Target {
         };
         let segments = vec![Some(String::new()); args.segments as usize];
         let format = args.format.unwrap_or(by_name);
-        let new = Checkpoint { keyspace: args.keyspace.clone(), format, bytes: 0, keys: 0, segments };
+        let new = Checkpoint { keyspace: args.keyspace.clone(), format, data_type, bytes: 0, keys: 0, segments };
         if args.file.as_os_str() == "-" {
             if args.resume {
                 return Err(Failure::Usage("--resume needs the file of the interrupted export".to_owned()));
@@ -142,9 +148,10 @@ impl Target {
 
     fn write(&mut self, items: &[Item]) -> anyhow::Result<()> {
         for item in items {
-            match self.saved.format {
-                Format::Jsonl => writeln!(self.out, "{}", json(item, Detail::Data))?,
-                Format::Csv => self.out.write_all(&export_csv::rows(item)?)?,
+            match (self.saved.format, self.saved.data_type.as_deref()) {
+                (Format::Jsonl, None) => writeln!(self.out, "{}", json(item, Detail::Data))?,
+                (Format::Jsonl, Some(data_type)) => writeln!(self.out, "{}", states::json(item, data_type))?,
+                (Format::Csv, data_type) => self.out.write_all(&export_csv::rows(item, data_type)?)?,
             }
         }
         Ok(())
@@ -152,9 +159,16 @@ impl Target {
 }
 
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
-    let mut target = Target::open(args)?;
+    // A resumed export continues in the form that its checkpoint names.
+    let data_type = if args.readable || args.resume {
+        None
+    } else {
+        states::data_type_of(client, &args.keyspace, args.read.deadline).await?
+    };
+    let mut target = Target::open(args, data_type)?;
     if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
-        target.out.write_all(export_csv::TITLE.as_bytes()).map_err(anyhow::Error::from)?;
+        let title = if target.saved.data_type.is_some() { export_csv::STATES_TITLE } else { export_csv::TITLE };
+        target.out.write_all(title.as_bytes()).map_err(anyhow::Error::from)?;
     }
     target.save(args)?;
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
@@ -185,6 +199,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
 /// Scans all incomplete segments, and writes their items to `target`.
 async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result<(), Failure> {
     let (count, bar) = (target.saved.segments.len() as u32, progress("partitions", Some(0)));
+    let show = if target.saved.data_type.is_some() { Show::States } else { Show::Values }.into();
     let mut left = vec![None; count as usize];
     let mut parts = FuturesUnordered::new();
     for (segment, token) in target.saved.segments.iter().enumerate() {
@@ -192,8 +207,15 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
         let next =
             context_text::from_text(token.as_bytes()).map_err(|_| anyhow::anyhow!("a saved token is damaged"))?;
         let (keyspace, options) = (args.keyspace.clone(), Some(args.read.options()));
-        let request =
-            ScanRequest { keyspace, segment: segment as u32, segments: count, next, options, ..ScanRequest::default() };
+        let request = ScanRequest {
+            keyspace,
+            show,
+            segment: segment as u32,
+            segments: count,
+            next,
+            options,
+            ..ScanRequest::default()
+        };
         parts.push(part(segment, client.scan(request), args.read.deadline));
     }
     let mut saved_at = Instant::now();

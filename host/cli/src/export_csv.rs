@@ -9,6 +9,8 @@ use mks_proto::v1::{Item, Version};
 
 /// The title row.
 pub(crate) const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
+/// The title row of an export of a data type.
+pub(crate) const STATES_TITLE: &str = "key,sort,state,expires_ms,encoding,data_type\n";
 /// Spreadsheets treat a cell that starts with one of these characters as a formula.
 const FORMULA_SIGNS: [char; 4] = ['=', '+', '-', '@'];
 
@@ -77,8 +79,8 @@ fn is_formula(text: &str) -> bool {
     start.starts_with(FORMULA_SIGNS) && !is_number
 }
 
-/// Encodes an item as CSV, with one row for each version.
-pub(crate) fn rows(item: &Item) -> anyhow::Result<Vec<u8>> {
+/// Encodes an item as CSV, with one row for each version. With a `data_type`, the rows fit [`STATES_TITLE`].
+pub(crate) fn rows(item: &Item, data_type: Option<&str>) -> anyhow::Result<Vec<u8>> {
     let record = item.record.clone().unwrap_or_default();
     let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
     versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
@@ -88,7 +90,7 @@ pub(crate) fn rows(item: &Item) -> anyhow::Result<Vec<u8>> {
         let encoding = Encoding::needed_for(cells);
         let expires = if version.expires_ms == 0 { String::new() } else { version.expires_ms.to_string() };
         let cells = cells.map(|cell| encoding.encode(cell));
-        rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]))?;
+        rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]).chain(data_type))?;
     }
     rows.into_inner().map_err(|error| anyhow::anyhow!("{error}"))
 }
@@ -114,7 +116,7 @@ mod tests {
             let version = Some(Version { value: value.into(), written: 1, expires_ms: 9 });
             let record = Some(GetResponse { version, ..GetResponse::default() });
             let item = Item { partition_key: key.into(), record, ..Item::default() };
-            assert_eq!(String::from_utf8(rows(&item).unwrap()).unwrap(), row);
+            assert_eq!(String::from_utf8(rows(&item, None).unwrap()).unwrap(), row);
         }
     }
 }

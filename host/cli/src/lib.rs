@@ -22,10 +22,12 @@ mod key;
 mod make;
 mod plugin;
 mod data;
+mod delete;
 mod typed;
 mod batch;
 mod list;
 mod watch;
+mod states;
 mod export_csv;
 mod export;
 mod import;
@@ -113,8 +115,8 @@ enum Command {
     Put(data::PutArgs),
     /// Read a value; its bytes go to a pipe or a file unchanged
     Get(data::GetArgs),
-    /// Delete a key; an absent key is no error
-    Del(data::DeleteArgs),
+    /// Delete a key, or many sort keys of a partition key; an absent key is no error
+    Del(delete::DeleteArgs),
     /// Show the sort keys under a partition key, with their values
     Range(list::RangeArgs),
     /// Show the keys of a keyspace, with their sizes and ages
@@ -240,7 +242,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
     match command {
         Command::Put(args) => data::put(client, &args, output).await,
         Command::Get(args) => data::get(client, &args, output).await,
-        Command::Del(args) => data::delete(client, &args, output).await,
+        Command::Del(args) => delete::delete(client, &args, output).await,
         Command::Range(args) => list::range(client, &args, output).await,
         Command::List(args) => list::list(client, &args, output).await,
         Command::Watch(args) => watch::watch(client, &args, output).await,
@@ -314,6 +316,10 @@ mod tests {
             "mks node weight 3 0",
             "mks plugin install",
             "mks apply k",
+            "mks del k --prefix=",
+            "mks del k --all --prefix a",
+            "mks del k --all --sort a",
+            "mks del k --end b --request-id 5f0c1a52d3b84e6f9a7b1c2d3e4f5061",
             "mks set add k",
             "mks counter add k many",
             "mks keyspace create k --datatype or-set --resolver lww",

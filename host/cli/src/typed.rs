@@ -3,7 +3,7 @@
 use crate::data::{KeyArgs, ReadArgs, WriteArgs, with_written};
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::sent_ids;
+use crate::units;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -12,6 +12,18 @@ use mks_client::Client;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, ViewRequest, ViewResponse};
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
+use std::time::Duration;
+
+/// Options of an operation on a data type.
+#[derive(Clone, Debug, Args)]
+pub(super) struct OperationArgs {
+    /// Lifetime of the whole value from now on: 30s, 7d, or `never`. Without it, the keyspace's lifetime applies; if
+    /// there is none, the value keeps its expiry
+    #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
+    ttl: Option<Duration>,
+    #[command(flatten)]
+    common: WriteArgs,
+}
 
 /// `mks apply`
 #[derive(Clone, Debug, Args)]
@@ -22,7 +34,7 @@ pub(super) struct ApplyArgs {
     #[arg(required = true, allow_negative_numbers = true)]
     operation: Vec<String>,
     #[command(flatten)]
-    write: WriteArgs,
+    write: OperationArgs,
 }
 
 /// `mks view`
@@ -47,7 +59,7 @@ pub(super) enum CounterCommand {
         #[arg(default_value = "1", allow_negative_numbers = true)]
         amount: i128,
         #[command(flatten)]
-        write: WriteArgs,
+        write: OperationArgs,
     },
     /// Show the value of a counter; an absent counter is 0
     Get {
@@ -82,7 +94,7 @@ pub(super) struct ItemsArgs {
     #[arg(required = true, allow_negative_numbers = true)]
     items: Vec<String>,
     #[command(flatten)]
-    write: WriteArgs,
+    write: OperationArgs,
 }
 
 pub(super) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) -> Result<(), Failure> {
@@ -135,7 +147,7 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
             return output.result(&json!({ "members": members }), |_| members.join("\n"));
         }
     };
-    if args.items.len() > 1 && args.write.request_id().is_some() {
+    if args.items.len() > 1 && args.write.common.request_id().is_some() {
         return Err(Failure::Usage("--request-id identifies one operation: name one item, or leave the id out".into()));
     }
     let mut done = Vec::with_capacity(args.items.len());
@@ -153,11 +165,10 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
 async fn operate(
     client: &Client,
     key: &KeyArgs,
-    write: &WriteArgs,
+    write: &OperationArgs,
     operation: String,
 ) -> Result<ApplyResponse, Failure> {
-    let mut options = write.options(None, None);
-    options.retried |= write.request_id().is_some_and(sent_ids::may_be_retry);
+    let options = write.common.deduplicated(write.ttl, None);
     let request = ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) };
     Ok(client.apply(request).await?)
 }

@@ -8,11 +8,13 @@ use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
 use crate::request::Siblings;
 use crate::request_id::request_id;
 use bytes::Bytes;
+use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRequest, GetRequest, GetResponse, Key, PutRequest,
-    RangeRequest, RangeResponse, SessionResult, ViewRequest, ViewResponse, WriteResponse,
+    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
+    GetRequest, GetResponse, Key, PutRequest, PutStateRequest, RangeRequest, RangeResponse, SessionResult, ViewRequest,
+    ViewResponse, WriteResponse,
 };
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,11 +32,43 @@ impl Client {
 
     /// Removes a value.
     ///
+    /// To repeat the delete of a data type's value safely, give it a request id, and set `retried` on each repetition.
+    /// The repetition then leaves later operations alone.
+    ///
     /// # Errors
     /// When the delete is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
     pub async fn delete(&self, request: DeleteRequest) -> Result<WriteResponse, Error> {
         self.write(Operation::Delete(request)).await
+    }
+
+    /// Deletes one page of the keys that share a partition key. Repeat the call with the response's `next` until that
+    /// is empty. The delete is not atomic. A response with an `error` counts the keys that were deleted in spite of it.
+    ///
+    /// # Errors
+    /// When no delete of the page is acknowledged. [`Error::may_have_happened`] shows whether keys may still be
+    /// deleted. The same request continues the work.
+    pub async fn delete_range(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+        let mut session = match &self.session {
+            Some(session) => Some(session.lock().await),
+            None => None,
+        };
+        let options = request.options.get_or_insert_default();
+        options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
+        if let Some(token) = &session {
+            options.session = Bytes::clone(token);
+        }
+        // The deadline applies once to the listing, and once to the deletes.
+        let deadline = options.deadline_ms.map(|ms| Duration::from_millis(ms.saturating_mul(2)));
+        let ask = |mut kv: KvClient<Channel>| {
+            let request = request.clone();
+            async move { kv.delete_range(request).await }
+        };
+        let page = self.kv(Retry::Write, deadline, ask).await?;
+        if let Some(token) = session.as_mut().filter(|_| !page.session.is_empty()) {
+            **token = Bytes::copy_from_slice(&page.session);
+        }
+        Ok(page)
     }
 
     async fn write(&self, operation: Operation) -> Result<WriteResponse, Error> {
@@ -92,6 +126,27 @@ impl Client {
         }
     }
 
+    /// Replaces a value of a data type by a state that a range or a scan with `Show::States` returned. Like an
+    /// operation, the write takes effect once, and gets a request id if it has none.
+    ///
+    /// # Errors
+    /// When the state is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
+    /// stored.
+    pub async fn put_state(&self, mut request: PutStateRequest) -> Result<WriteResponse, Error> {
+        let options = request.options.get_or_insert_default();
+        if options.request_id.is_empty() {
+            options.request_id = request_id();
+        }
+        options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
+        let (deadline, was_sent) = (options.deadline_ms.map(Duration::from_millis), AtomicBool::new(false));
+        let ask = |mut kv: KvClient<Channel>| {
+            let mut request = request.clone();
+            request.options.get_or_insert_default().retried |= was_sent.swap(true, Ordering::Relaxed);
+            async move { kv.put_state(request).await }
+        };
+        self.kv(Retry::Once, deadline, ask).await
+    }
+
     /// Runs a read-only query of the value's data type. Returns `None` if the key is absent.
     ///
     /// # Errors
@@ -127,7 +182,10 @@ impl Client {
         let was_sent = AtomicBool::new(false);
         let attempt = |address: &str, channel| {
             let mut operation = operation.clone();
-            if let Operation::Apply(ApplyRequest { options: Some(options), .. }) = &mut operation {
+            if let Operation::Apply(ApplyRequest { options: Some(options), .. })
+            | Operation::Delete(DeleteRequest { options: Some(options), .. })
+            | Operation::Batch(BatchRequest { options: Some(options), .. }) = &mut operation
+            {
                 options.retried |= was_sent.swap(true, Ordering::Relaxed);
             }
             let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);

@@ -1,6 +1,6 @@
 //! Data types (CRDTs): concurrent operations through all nodes are applied exactly once, even when nodes are killed.
 
-use mks_client::{Channel, Client, Error, Retry, delete_request, get_request, key, put_request};
+use mks_client::{Channel, Client, Error, Retry, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, KeyspaceDefinition, ViewRequest, WriteOptions};
 use mks_tests_cluster::{Cluster, mks_at, mks_binary, run};
@@ -185,8 +185,7 @@ async fn a_request_that_does_not_fit_the_data_type_is_refused_with_advice() {
 
     let put = client.put(put_request(key("max", "k"), "5")).await.unwrap_err();
     let get = client.get(get_request(key("max", "k"))).await.unwrap_err();
-    let delete = client.delete(delete_request(key("max", "k"))).await.unwrap_err();
-    for failure in [put, get, delete] {
+    for failure in [put, get] {
         assert_eq!((failure.code(), failure.reason()), (Some(Code::InvalidArgument), "INVALID"), "{failure:?}");
         assert!(failure.to_string().contains("mks apply"), "{failure:?}");
     }
@@ -200,8 +199,6 @@ async fn a_request_that_does_not_fit_the_data_type_is_refused_with_advice() {
     let unknown = client.create_keyspace(wrong("x", "no-such-type")).await.unwrap_err();
     assert_eq!(unknown.reason(), "UNKNOWN_RESOLVER", "{unknown:?}");
     assert!(unknown.to_string().contains("or-set"), "the error lists the data types: {unknown:?}");
-    let with_ttl = KeyspaceDefinition { ttl_ms: Some(5), ..wrong("x", "max") };
-    assert_eq!(client.create_keyspace(with_ttl).await.unwrap_err().reason(), "INVALID");
     let both = KeyspaceDefinition { resolver: Some("lww".into()), ..wrong("x", "max") };
     assert_eq!(client.create_keyspace(both).await.unwrap_err().reason(), "INVALID");
     assert_eq!(view(client, "max", "").await.unwrap(), "3", "nothing has changed");

@@ -14,6 +14,7 @@ mod config;
 mod containment;
 mod replication_factor;
 mod data_types;
+mod deleting;
 mod deploy;
 mod dropping;
 mod engines;

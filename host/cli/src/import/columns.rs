@@ -47,6 +47,8 @@ pub(super) struct Columns {
     sort: Option<usize>,
     expires: Option<usize>,
     encoding: Option<usize>,
+    /// Set if the values are states of a data type, as `mks export` writes them.
+    data_type: Option<usize>,
     /// The title row has a space after each separator, so such a space is stripped from the data cells too.
     pub(super) spaced: bool,
 }
@@ -74,6 +76,9 @@ impl Columns {
         let (key, value) = (chosen(&options.key, options.key_name())?, chosen(&options.value, options.value_name())?);
         let sort = options.sort_name().map(|name| chosen(&options.sort, name)).transpose()?.flatten();
         let [expires, encoding] = ["expires_ms", "encoding"].map(|name| named(name).filter(|_| !options.whole));
+        let has_states = options.is_for_export() && value.is_none() && named("state").is_some() && encoding.is_some();
+        let data_type = named("data_type").filter(|_| has_states);
+        let value = if data_type.is_some() { named("state") } else { value };
         let is_free = |at: usize| count == 2 && ![sort, expires, encoding].contains(&Some(at));
         let (key, value) = match (key, value) {
             (Some(key), _) if options.whole => (key, None),
@@ -88,7 +93,7 @@ impl Columns {
         let names: BTreeSet<&String> = titles.iter().filter(|title| !title.is_empty()).collect();
         ensure!(value.is_some() || names.len() == count, "--whole needs a different title for each column: {shown}");
         let spaced = !titles.is_empty() && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
-        Ok(Self { count, titles, key, value, sort, expires, encoding, spaced })
+        Ok(Self { count, titles, key, value, sort, expires, encoding, data_type, spaced })
     }
 
     pub(super) const fn has_titles(&self) -> bool {
@@ -109,7 +114,7 @@ impl Columns {
 
     /// The columns that are not stored.
     pub(super) fn unused(&self) -> Vec<String> {
-        let used = [Some(self.key), self.value, self.sort, self.expires, self.encoding];
+        let used = [Some(self.key), self.value, self.sort, self.expires, self.encoding, self.data_type];
         (0..self.count)
             .filter(|at| self.value.is_some() && !used.contains(&Some(*at)))
             .map(|at| self.name(at))
@@ -133,6 +138,11 @@ impl Columns {
         let expires_ms = expires.map(|cell| expires_ms(&String::from_utf8_lossy(cell))).transpose()?;
         let key = Some(Key { keyspace: String::new(), partition_key, sort_key });
         Ok(BatchItem { key, value: Some(value), context: Bytes::new(), expires_ms })
+    }
+
+    /// The data type, if the row is a state.
+    pub(super) fn data_type(&self, row: &ByteRecord) -> Option<String> {
+        self.data_type.map(|at| String::from_utf8_lossy(row.get(at).unwrap_or_default()).into_owned())
     }
 
     fn cell(&self, row: &ByteRecord, at: usize) -> Result<Bytes, String> {

@@ -59,7 +59,7 @@ impl<'a> Object<'a> {
             };
             return siblings.ok_or("its siblings are no list of objects with values")?.iter().map(sibling).collect();
         }
-        let name = self.options.value_name();
+        let name = self.value_name();
         let value = if self.is_whole() { Some(compact(self.text)) } else { field(&self.members, name)? };
         let value = value.ok_or_else(|| format!("has no field {name:?}. Choose the value with --value or --whole"))?;
         Ok(vec![item(value, if self.options.whole { None } else { expiry(&self.members)? })])
@@ -68,12 +68,26 @@ impl<'a> Object<'a> {
     /// The fields that are not stored.
     pub(super) fn unused(&self) -> Vec<String> {
         let options = self.options;
-        let value = if self.siblings().is_some() { "siblings" } else { options.value_name() };
+        let value = if self.siblings().is_some() { "siblings" } else { self.value_name() };
         let used = [options.key_name(), options.sort_name().unwrap_or_default(), value, "expires_ms"];
         let is_used = |name: &str| {
-            self.is_whole() || METADATA.contains(&name) || used.contains(&name) || used.contains(&plain_name(name))
+            self.is_whole()
+                || METADATA.contains(&name)
+                || name == "data_type" && self.data_type().is_some()
+                || used.contains(&name)
+                || used.contains(&plain_name(name))
         };
         self.members.keys().filter(|name| !is_used(name)).map(|name| format!("\"{}\"", excerpt(name))).collect()
+    }
+
+    /// The data type, if the object is a state that `mks export` wrote.
+    pub(super) fn data_type(&self) -> Option<String> {
+        let is_state = self.options.is_for_export() && self.members.contains_key("state_base64") && !self.has("value");
+        parse(self.members.get("data_type").filter(|_| is_state)?.get())
+    }
+
+    fn value_name(&self) -> &str {
+        if self.data_type().is_some() { "state" } else { self.options.value_name() }
     }
 
     fn has(&self, name: &str) -> bool {
@@ -87,8 +101,7 @@ impl<'a> Object<'a> {
 
     /// The `siblings` list, which an export writes instead of `value` for a key with concurrent versions.
     fn siblings(&self) -> Option<&'a str> {
-        let is_export = self.options.key.is_none() && self.options.value.is_none() && !self.options.whole;
-        self.members.get("siblings").filter(|_| is_export && !self.has("value")).map(|raw| raw.get())
+        self.members.get("siblings").filter(|_| self.options.is_for_export() && !self.has("value")).map(|raw| raw.get())
     }
 
     /// Rejects an ambiguous object: with only --key, fields named `value` and `sort` may be ordinary data.

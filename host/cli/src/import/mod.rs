@@ -13,6 +13,7 @@ mod text;
 use crate::data::WriteArgs;
 use crate::failure::Failure;
 use crate::output::{Output, progress};
+use crate::states;
 use crate::terminal::excerpt;
 use crate::units;
 use anyhow::{Context as _, anyhow};
@@ -46,7 +47,8 @@ option where it can't tell.
 Values that are numbers, objects or lists are stored as their JSON text. Bytes that are not
 text come in "key_base64", "sort_base64" and "value_base64". "expires_ms" is the time of expiry
 in Unix milliseconds; expired values are left out.
-Files of `mks export` come back as they were. Importing a file twice writes everything twice."#;
+Files of `mks export` come back as they were. States of a data type need a keyspace of that
+type, and replace its values. Importing a file twice writes everything twice."#;
 
 /// `mks import`
 #[derive(Clone, Debug, Args)]
@@ -87,6 +89,8 @@ struct Entry {
     items: Result<Vec<BatchItem>, String>,
     /// The names of the entry's fields that are not stored.
     unused: Vec<String>,
+    /// Set if the entry is a stored state of this data type, and not a value.
+    data_type: Option<String>,
 }
 
 /// A file whose format is known.
@@ -138,6 +142,7 @@ impl Source {
 
 /// The state of a running import.
 struct Import<'a> {
+    client: &'a Client,
     args: &'a ImportArgs,
     output: &'a Output,
     sender: Sender,
@@ -157,7 +162,7 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
         output.remark(&format!("reading {format}"));
     }
     let unused = unused.into_iter().take(SHOWN_MAX).collect();
-    let mut import = Import { args, output, sender, bad_lines, bad: 0, read: 0, unused };
+    let mut import = Import { client, args, output, sender, bad_lines, bad: 0, read: 0, unused };
     let (mut entries, bar) = (ReadAhead::start(entries), progress("lines", None));
     while let Some(next) = entries.next().await {
         match next {
@@ -185,7 +190,10 @@ fn create_for_bad_lines(path: &Path) -> anyhow::Result<File> {
 }
 
 impl Import<'_> {
-    async fn take(&mut self, Entry { line, text, items, unused }: Entry) -> Result<(), Failure> {
+    async fn take(&mut self, Entry { line, text, items, unused, data_type }: Entry) -> Result<(), Failure> {
+        if items.is_ok() && data_type != self.sender.data_type {
+            self.switch_to(line, data_type).await?;
+        }
         self.unused.extend(unused.into_iter().take(SHOWN_MAX.saturating_sub(self.unused.len())));
         let problem = match items {
             Ok(items) if self.args.dry_run => {
@@ -209,6 +217,25 @@ impl Import<'_> {
         }
         let written = file.write_all(&[&std::mem::take(title)[..], &text, b"\n"].concat());
         Ok(written.context("can't write the file of bad lines")?)
+    }
+
+    /// Prepares for lines with states of `data_type`, or with plain values. Fails if the keyspace has another type.
+    async fn switch_to(&mut self, line: u64, data_type: Option<String>) -> Result<(), Failure> {
+        self.sender.finish().await?;
+        let keyspace = &self.args.keyspace;
+        if let Some(wanted) = &data_type {
+            let found = states::data_type_of(self.client, keyspace, None).await?;
+            if !found.as_ref().is_some_and(|found| states::is_same_type(found, wanted)) {
+                let has = found.map_or("has none, or does not exist".to_owned(), |found| format!("has {found}"));
+                let (wanted, written) = (excerpt(wanted), self.sender.tally.written);
+                return Err(Failure::Local(anyhow!(
+                    "line {line} is a state of the data type {wanted}, but keyspace {keyspace:?} {has}. {written} keys \
+                     were written. Import into a keyspace of that type: `mks keyspace create NAME --datatype {wanted}`"
+                )));
+            }
+        }
+        self.sender.data_type = data_type;
+        Ok(())
     }
 
     /// Counts a put of a dry run, and prints the first [`EXAMPLES_MAX`] puts.

@@ -110,11 +110,13 @@ impl Objects {
             Some(_) => {
                 let line = self.line;
                 let text = self.text().with_context(|| format!("line {line}"))?;
-                let read =
-                    Object::parse(&text, &self.options).and_then(|object| Ok((object.items()?, object.unused())));
-                let (items, unused) =
-                    read.map_or_else(|why| (Err(why), Vec::new()), |(items, names)| (Ok(items), names));
-                Ok(Some(Entry { line, text, items, unused }))
+                let read = Object::parse(&text, &self.options)
+                    .and_then(|object| Ok((object.items()?, object.unused(), object.data_type())));
+                let (items, unused, data_type) = read.map_or_else(
+                    |why| (Err(why), Vec::new(), None),
+                    |(items, names, data_type)| (Ok(items), names, data_type),
+                );
+                Ok(Some(Entry { line, text, items, unused, data_type }))
             }
         }
     }

@@ -40,6 +40,11 @@ impl Options {
         self.title_row.is_some() || self.separator.is_some() || self.quotes.is_some()
     }
 
+    /// Whether no option chooses the key or the value, so that the fields of `mks export` have their meaning.
+    pub(super) const fn is_for_export(&self) -> bool {
+        self.key.is_none() && self.value.is_none() && !self.whole
+    }
+
     pub(super) fn key_name(&self) -> &str {
         self.key.as_deref().unwrap_or("key")
     }

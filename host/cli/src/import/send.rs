@@ -4,10 +4,10 @@ use super::SHOWN_MAX;
 use crate::failure::Failure;
 use crate::output::remark;
 use futures_util::future::LocalBoxFuture;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, iter};
 use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
-use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, WriteOptions};
+use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
@@ -16,6 +16,8 @@ use tokio::time::sleep;
 const ITEMS: usize = 500;
 const BYTES: usize = 1 << 20;
 const REQUESTS: usize = 4;
+/// A batch can't hold states of data types. Instead of each batch, up to this number of single writes are in flight.
+const STATE_REQUESTS: usize = 16;
 /// The maximum number of attempts for a batch.
 const TRIES: u32 = 12;
 /// The pause after the first failed attempt. It grows linearly with each attempt.
@@ -53,6 +55,8 @@ pub(super) struct Sender {
     /// The keys that are buffered or in flight, with their line numbers.
     pending: HashMap<Option<Key>, u64>,
     pub(super) tally: Tally,
+    /// Set if the puts are states of this data type. Call [`Self::finish`] before changing it.
+    pub(super) data_type: Option<String>,
 }
 
 impl Sender {
@@ -70,6 +74,7 @@ impl Sender {
             in_flight: FuturesUnordered::new(),
             pending: HashMap::new(),
             tally: Tally::default(),
+            data_type: None,
         })
     }
 
@@ -102,7 +107,12 @@ impl Sender {
             self.complete_one().await?;
         }
         self.bytes = 0;
-        self.in_flight.push(Box::pin(write(self.client.clone(), std::mem::take(&mut self.puts), self.options.clone())));
+        let (client, puts, options) = (self.client.clone(), std::mem::take(&mut self.puts), self.options.clone());
+        if self.data_type.is_some() {
+            self.in_flight.push(Box::pin(write_states(client, puts, options)));
+        } else {
+            self.in_flight.push(Box::pin(write(client, puts, options)));
+        }
         Ok(())
     }
 
@@ -165,6 +175,33 @@ async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<
         done => done?,
     };
     Ok(puts.into_iter().zip(failures).collect())
+}
+
+async fn write_states(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<Results, Error> {
+    iter(puts).map(|put| write_state(&client, put, &options)).buffer_unordered(STATE_REQUESTS).try_collect().await
+}
+
+/// Writes one state, and retries it with the same request id. Returns the put with its error, if the state is refused.
+async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Result<(Put, Option<String>), Error> {
+    let BatchItem { key, value, expires_ms, .. } = put.item.clone();
+    let ttl_ms = options.ttl_ms.filter(|_| expires_ms.is_none());
+    let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
+    let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options };
+    let mut tried = 1;
+    loop {
+        let Err(error) = client.put_state(request.clone()).await else { return Ok((put, None)) };
+        request.options.get_or_insert_default().retried |= error.may_have_happened();
+        match error.reason() {
+            "OPERATION_REFUSED" | "TOO_LARGE" => return Ok((put, Some(error.to_string()))),
+            "INVALID" if expires_within(&put.item, CLOCK_OFFSET) => return Ok((put, Some(error.to_string()))),
+            _ if error.is_rate_limited() => sleep(RETRY_DELAY).await,
+            _ if error.is_transient() && tried < TRIES => {
+                sleep(RETRY_DELAY * tried).await;
+                tried += 1;
+            }
+            _ => return Err(error),
+        }
+    }
 }
 
 /// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.

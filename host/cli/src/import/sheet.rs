@@ -63,7 +63,8 @@ impl Rows {
         let Head { skipped, text, separator } = Head::read(&mut input, is_pipe, options)?;
         let first_cell = |line: &[u8]| line.split(|byte| *byte == separator).next().unwrap_or_default().to_vec();
         let later_keys: Vec<_> = text.trim_ascii().split(|byte| *byte == b'\n').skip(1).map(first_cell).collect();
-        let is_export = text.starts_with(export_csv::TITLE.as_bytes());
+        let is_export =
+            [export_csv::TITLE, export_csv::STATES_TITLE].iter().any(|title| text.starts_with(title.as_bytes()));
         let quotes = options.quotes.or(is_export.then_some(Quotes::Double));
         // Append a newline, so that only a row with an unclosed quote reaches the end of the input.
         let input = Box::new(Cursor::new(text).chain(input).chain(&b"\n"[..]));
@@ -126,7 +127,13 @@ impl Rows {
 
     fn entry(&self, row: Row) -> Entry {
         let items = self.check_quotes(&row).and_then(|()| self.columns.item(&row.cells)).map(|item| vec![item]);
-        Entry { line: row.line, text: row.text, items, unused: Vec::new() }
+        Entry {
+            line: row.line,
+            text: row.text,
+            items,
+            unused: Vec::new(),
+            data_type: self.columns.data_type(&row.cells),
+        }
     }
 
     /// Rejects a row with suspicious quoting. The CSV reader accepts any quoting, and would silently change the cells.

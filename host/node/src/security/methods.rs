@@ -83,7 +83,9 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Kv/Batch", Keyspace),
     method("/mks.v1.Kv/Apply", Keyspace),
     method("/mks.v1.Kv/View", Keyspace),
+    method("/mks.v1.Kv/PutState", Keyspace),
     method("/mks.v1.Kv/Range", Keyspace),
+    method("/mks.v1.Kv/DeleteRange", Keyspace),
     method("/mks.v1.Kv/Scan", Keyspace),
     method("/mks.v1.Kv/Watch", Keyspace),
     method("/mks.v1.Kv/Session", Keyspace),
@@ -131,7 +133,7 @@ const _: () = {
 /// All HTTP routes. A route has its own rule only if it has no equivalent gRPC method.
 pub static ROUTES: &[Method] = &[
     route("/v1/keyspaces/{keyspace}/keys/{key}", &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Delete"]),
-    route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range"]),
+    route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range", "/mks.v1.Kv/DeleteRange"]),
     route("/v1/keyspaces/{keyspace}/scan", &["/mks.v1.Kv/Scan"]),
     route("/v1/keyspaces/{keyspace}/watch", &["/mks.v1.Kv/Watch"]),
     route("/get", &["/mks.v1.Kv/Get"]),

@@ -11,3 +11,4 @@ pub mod scan;
 pub mod watch;
 pub mod status;
 pub mod convert;
+pub(crate) mod delete_range;

@@ -242,6 +242,6 @@ async fn the_openapi_description_has_exactly_the_parameters_that_the_node_takes(
             checked += 1;
         }
     }
-    assert_eq!(checked, 6);
+    assert_eq!(checked, 7);
     node.stopped().await;
 }

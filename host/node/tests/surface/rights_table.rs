@@ -23,7 +23,7 @@ const TABLE: [(&str, &str); 18] = [
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
     ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
     ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
-    ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply"),
+    ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
@@ -34,7 +34,7 @@ const TABLE: [(&str, &str); 18] = [
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
-    ("----A", "Access/Change, Access/List"),
+    ("----A", "Access/Change, Access/List, Kv/DeleteRange, DELETE /range/k"),
     ("-----", "Kv/Unlisted, Peer/Control"),
 ];
 

@@ -1,10 +1,10 @@
 //! Every export can be imported again.
 
-use crate::export_csv;
 use crate::import::objects::Objects;
 use crate::import::{Entry, Options, Source, text};
 use crate::json_lines::LINE_BYTES_MAX;
 use crate::units::VALUE_BYTES_MAX;
+use crate::{export_csv, states};
 use mks::format::items::{Detail, json};
 use mks_proto::v1::{GetResponse, Item, Version};
 use proptest::collection::vec;
@@ -38,7 +38,7 @@ fn json_lines(items: &[Item]) -> Vec<u8> {
 }
 
 fn csv(items: &[Item]) -> Vec<u8> {
-    export_csv::TITLE.bytes().chain(items.iter().flat_map(|item| export_csv::rows(item).unwrap())).collect()
+    export_csv::TITLE.bytes().chain(items.iter().flat_map(|item| export_csv::rows(item, None).unwrap())).collect()
 }
 
 fn puts(entries: impl Iterator<Item = anyhow::Result<Entry>>) -> Vec<Put> {
@@ -73,6 +73,24 @@ proptest! {
             let source = Source::recognise(Box::new(Cursor::new(export)), is_pipe, &Options::default()).unwrap();
             prop_assert_eq!(&puts(source.entries), &expected);
         }
+    }
+}
+
+/// Users keep exported files, so later releases must still read these lines.
+#[test]
+fn an_export_of_states_names_its_data_type_and_is_read_back() {
+    let state = item(b"k", b"s", [(vec![0xff, 1], 9)]);
+    let line = r#"{"data_type":"max@2","expires_ms":9,"key":"k","sort":"s","state_base64":"/wE="}"#;
+    assert_eq!(states::json(&state, "max@2"), serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let table = "key,sort,state,expires_ms,encoding,data_type\naw==,cw==,/wE=,9,base64,max@2\n";
+    let rows = export_csv::rows(&state, Some("max@2")).unwrap();
+    assert_eq!([export_csv::STATES_TITLE.as_bytes(), &rows].concat(), table.as_bytes());
+    for export in [line, table] {
+        let mut source = Source::recognise(Box::new(Cursor::new(export)), false, &Options::default()).unwrap();
+        let entry = source.entries.next().unwrap().unwrap();
+        assert_eq!(entry.data_type.as_deref(), Some("max@2"));
+        assert!(entry.unused.is_empty() && source.unused.is_empty(), "{export}");
+        assert_eq!(puts(std::iter::once(Ok(entry))), [(b"k".to_vec(), b"s".to_vec(), vec![0xff, 1], 9)]);
     }
 }
 

@@ -9,6 +9,7 @@ use crate::observe::metrics::Surface;
 use crate::observe::trace::Span;
 use crate::security::Caller;
 use crate::service::convert::{self, Checker, timeout_of};
+use crate::service::delete_range::delete_page;
 use crate::service::handle::Handle;
 use crate::service::scan::{self, ScanChunk};
 use crate::service::stream::Reader;
@@ -20,9 +21,9 @@ use mks_logic::protocol::request;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRequest, GetRequest, GetResponse, PutRequest,
-    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
-    WatchResponse, WriteResponse,
+    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
+    GetRequest, GetResponse, PutRequest, PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse,
+    SessionRequest, ViewRequest, ViewResponse, WatchRequest, WatchResponse, WriteResponse,
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -76,12 +77,13 @@ impl KvService {
 
     /// Validates a client's request. If the request is malformed, increments the metric of malformed inputs.
     fn check<T>(&self, caller: &Caller, check: impl FnOnce(Checker<'_>) -> Result<T, Fault>) -> Result<T, Fault> {
-        let handle = &self.handle;
-        convert::check(handle, caller, check).inspect_err(|fault| {
-            if fault.reason.blames_input() {
-                handle.metrics.malformed(Surface::Grpc);
-            }
-        })
+        convert::check(&self.handle, caller, check).inspect_err(|fault| self.count_malformed(fault))
+    }
+
+    fn count_malformed(&self, fault: &Fault) {
+        if fault.reason.blames_input() {
+            self.handle.metrics.malformed(Surface::Grpc);
+        }
     }
 }
 
@@ -119,6 +121,15 @@ impl Kv for KvService {
         Ok(Response::new(convert::written(reply, &signer)?))
     }
 
+    async fn delete_range(
+        &self,
+        request: Request<DeleteRangeRequest>,
+    ) -> Result<Response<DeleteRangeResponse>, Status> {
+        let (caller, timeout) = (Caller::of(&request)?, timeout_of(request.metadata())?);
+        let page = delete_page(&self.handle, &caller, request.into_inner(), timeout).await;
+        Ok(Response::new(page.inspect_err(|fault| self.count_malformed(fault))?))
+    }
+
     async fn batch(&self, request: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.batch(message)).await?;
         Ok(Response::new(convert::batch(reply, &signer)?))
@@ -132,6 +143,11 @@ impl Kv for KvService {
     async fn view(&self, request: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
         let (reply, _) = self.execute(request, |checker, message| checker.view(message)).await?;
         Ok(Response::new(convert::viewed(reply)?))
+    }
+
+    async fn put_state(&self, request: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.put_state(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
     }
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {

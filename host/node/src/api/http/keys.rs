@@ -84,7 +84,7 @@ pub(super) async fn put(
     answer(&handle, written.await.map(written_json))
 }
 
-/// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=` and [`WRITE_PARAMS`]
+/// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=&retried=` and [`WRITE_PARAMS`]
 pub(super) async fn delete(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -93,7 +93,7 @@ pub(super) async fn delete(
 ) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
-        let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
+        let mut params = Params::parse(query(&uri), &[&["sort", "retried"][..], &WRITE_PARAMS].concat())?;
         let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
         let request = DeleteRequest { key: Some(key), options: Some(options) };
         write(&handle, &caller, |checker| checker.delete(request)).await
@@ -220,7 +220,7 @@ fn is_form(headers: &HeaderMap) -> bool {
     kind.starts_with(b"application/x-www-form-urlencoded")
 }
 
-fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
+pub(super) fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
     if let Some(name) = UNSUPPORTED.iter().find(|name| headers.contains_key(*name)) {
         return Err(Fault::invalid(format!(
             "the header {name} is not supported: a write has no condition, and replaces the whole value. Nothing was \

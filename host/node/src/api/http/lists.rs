@@ -1,14 +1,15 @@
 //! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
-use super::answer::{Refusal, UNBUFFERED, error_json};
-use super::keys::{query, session_of};
+use super::answer::{Refusal, SESSION, UNBUFFERED, error_json, put_token};
+use super::keys::{query, session_of, write_options};
 use super::params::{Params, keyspace_of, range_of, token_of};
-use super::{Called, events};
+use super::{Called, events, origin};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, json as item_json, token_text};
 use crate::format::token::TokenSigner;
 use crate::net::{Pool, Stopping, Unread};
 use crate::service::convert::{self, check};
+use crate::service::delete_range::delete_page;
 use crate::service::handle::Handle;
 use crate::service::scan::ScanChunk;
 use crate::service::stream::Reader;
@@ -46,6 +47,45 @@ pub(super) async fn range(
         Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
     };
     page.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// `DELETE /v1/keyspaces/{keyspace}/range/{key}?all=&prefix=&start=&end=&limit=&next=`
+pub(super) async fn delete_range(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    const KNOWN: [&str; 12] = [
+        "all",
+        "prefix",
+        "start",
+        "end",
+        "limit",
+        "next",
+        "r",
+        "w",
+        "durability",
+        "sloppy",
+        "node_confirms",
+        "deadline_ms",
+    ];
+    let deleted = async {
+        origin::check(&headers, &handle.http_origins)?;
+        let (keyspace, partition_key) = range_of(uri.path())?;
+        let mut params = Params::parse(query(&uri), &KNOWN)?;
+        let mut request = params.delete_range(keyspace, partition_key)?;
+        request.options = Some(write_options(&mut params, &headers)?);
+        let page = delete_page(&handle, &caller, request, None).await?;
+        let mut body = json!({ "count": page.count, "next": token_text(&page.next) });
+        if let Some(error) = page.error {
+            body["error"] = json!({ "reason": error.reason, "message": error.message });
+        }
+        let mut response = Json(body).into_response();
+        put_token(response.headers_mut(), SESSION, &page.session);
+        Ok(response)
+    };
+    deleted.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }
 
 /// `GET /v1/keyspaces/{keyspace}/scan?show=&segment=&segments=&next=&limit=&bytes_per_second=`

@@ -141,7 +141,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/get", get(keys::get_text)),
         ("/set", get(keys::set_text).post(keys::set_text)),
         ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
-        ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range)),
+        ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         (WATCH_ROUTE, get(lists::watch)),
         ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
@@ -249,6 +249,7 @@ async fn wrong_method(State(handle): State<Handle>, method: Method, uri: Uri) ->
         "/set" => "GET, HEAD, POST",
         "/v1/login" => "POST",
         path if path.starts_with("/v1/") && path.contains("/keys/") => "GET, HEAD, PUT, DELETE",
+        path if path.starts_with("/v1/") && path.contains("/range/") => "GET, HEAD, DELETE",
         _ => "GET, HEAD",
     };
     let message = format!("{} does not support {method}; use {allowed}", uri.path());

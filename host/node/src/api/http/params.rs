@@ -3,7 +3,10 @@
 use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
 use mks_proto::context_text;
-use mks_proto::v1::{Durability, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest, WriteOptions};
+use mks_proto::v1::{
+    DeleteRangeRequest, Durability, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest,
+    WriteOptions,
+};
 use percent_encoding::percent_decode;
 use std::str::FromStr;
 
@@ -95,7 +98,7 @@ impl Params {
             request_id: self.request_id()?,
             context,
             sloppy: self.flag("sloppy")?,
-            retried: false,
+            retried: self.flag("retried")?,
             session: Bytes::new(),
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
         })
@@ -119,6 +122,25 @@ impl Params {
             show: params.show()?.into(),
             next: params.token("next")?,
             options: Some(params.read_options()?),
+        })
+    }
+
+    /// Takes the parameters that select the keys of a range delete. The request has no write options yet.
+    pub(super) fn delete_range(&mut self, keyspace: String, partition_key: Bytes) -> Result<DeleteRangeRequest, Fault> {
+        // Unlike other flags, `all` needs its value: `all=$UNSET` must not select all keys.
+        if self.0.iter().any(|(name, value)| name == "all" && value.is_empty()) {
+            return Err(Fault::invalid("all has no value. Nothing was deleted; write all=true"));
+        }
+        Ok(DeleteRangeRequest {
+            key: Some(Key { keyspace, partition_key, sort_key: Bytes::new() }),
+            all: self.flag("all")?,
+            prefix: self.take("prefix"),
+            start: self.take("start"),
+            end: self.take("end"),
+            limit: self.number("limit")?,
+            next: self.token("next")?,
+            r: self.number("r")?,
+            options: None,
         })
     }
 

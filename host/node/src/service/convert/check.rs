@@ -1,6 +1,7 @@
 //! Validates client requests against this node's limits, the current cluster state and the caller's rights.
 
 mod list;
+mod delete_range;
 mod watch;
 
 use crate::format::fault::{Fault, Reason};
@@ -121,17 +122,31 @@ impl<'a> Checker<'a> {
     pub fn apply(self, request: v1::ApplyRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Apply, request.key)?;
         size("the operation", request.operation.len(), self.limits.value_bytes_max)?;
-        let options = request.options.unwrap_or_default();
+        self.typed_write(Operation::Apply { key, operation: request.operation }, request.options, keyspace)
+    }
+
+    /// Validates and authorizes the replacement of a CRDT value by a stored state.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn put_state(self, request: v1::PutStateRequest) -> Result<Request, Fault> {
+        let (key, keyspace) = self.key(OperationKind::PutState, request.key)?;
+        size("the state", request.state.len(), self.limits.value_bytes_max)?;
+        self.typed_write(Operation::PutState { key, state: request.state }, request.options, keyspace)
+    }
+
+    fn typed_write(
+        self,
+        operation: Operation,
+        options: Option<v1::WriteOptions>,
+        keyspace: &Keyspace,
+    ) -> Result<Request, Fault> {
+        let options = options.unwrap_or_default();
         if !options.context.is_empty() {
             let message = "an operation of a data type takes no context; leave it out";
             return Err(Fault::new(Reason::BadContext, message));
         }
-        if options.ttl_ms.is_some() || options.expires_ms.is_some() {
-            return Err(Fault::invalid(
-                "ttl_ms or expires_ms is set on an operation, but values of data types have no lifetime; leave it out",
-            ));
-        }
-        self.write(Operation::Apply { key, operation: request.operation }, options, &[keyspace])
+        self.write(operation, options, &[keyspace])
     }
 
     fn read(self, operation: Operation, options: v1::ReadOptions, keyspace: &Keyspace) -> Result<Request, Fault> {

@@ -107,13 +107,14 @@ pub(super) fn show_of(number: i32) -> Result<Show, Fault> {
     match v1::Show::try_from(number) {
         Ok(v1::Show::Unspecified | v1::Show::Values) => Ok(Show::Values),
         Ok(v1::Show::Keys) => Ok(Show::Keys),
+        Ok(v1::Show::States) => Ok(Show::States),
         Ok(v1::Show::Count) => Ok(Show::Count),
         Ok(v1::Show::PartitionKeys) => Ok(Show::PartitionKeys),
         Err(_) => Err(Fault::invalid(format!("show is {number}, which this node does not know"))),
     }
 }
 
-fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
+pub(super) fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
     match limit {
         None => Ok(LIMIT_MAX),
         Some(0) => Err(Fault::invalid("limit is 0; ask for at least one item, or leave it out")),

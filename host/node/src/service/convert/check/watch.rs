@@ -20,7 +20,7 @@ impl Checker<'_> {
         let v1::WatchRequest { key, scope, token, show, segment, segments, existing } = request;
         let show = show_of(show)?;
         if !matches!(show, Show::Values | Show::Keys) {
-            return Err(Fault::invalid("a watch shows values or keys; counts and partition keys need a scan"));
+            return Err(Fault::invalid("a watch shows values or keys; counts, states and partition keys need a scan"));
         }
         let spans = match Scope::try_from(scope) {
             Err(_) => return Err(Fault::invalid(format!("scope is {scope}, which this node does not know"))),

@@ -1,0 +1,63 @@
+//! Validates requests that delete a range of sort keys.
+
+use super::Checker;
+use super::list::limit_of;
+use crate::format::fault::Fault;
+use bytes::Bytes;
+use mks_logic::protocol::operation::OperationKind;
+use mks_logic::protocol::request::Request;
+use mks_proto::v1;
+
+/// The number of keys that one call deletes if the client sets no limit.
+const LIMIT_DEFAULT: u32 = 500;
+
+impl Checker<'_> {
+    /// Validates and authorizes a range delete. Returns the request that lists the keys of its next page, and whether
+    /// their deletes need causal contexts.
+    pub(crate) fn delete_range(self, request: v1::DeleteRangeRequest) -> Result<(Request, bool), Fault> {
+        let (_, keyspace) = self.key(OperationKind::Delete, request.key.clone())?;
+        self.key(OperationKind::Range, request.key.clone())?;
+        check_selection(&request)?;
+        let v1::DeleteRangeRequest { key, prefix, start, end, limit, next, r, options, all: _ } = request;
+        let options = options.unwrap_or_default();
+        if !options.request_id.is_empty() || !options.context.is_empty() {
+            return Err(Fault::invalid(
+                "a range delete takes no request id and no context, because it lists its keys itself. Nothing was \
+                 deleted; leave them out",
+            ));
+        }
+        let (deadline_ms, node_confirms) = (options.deadline_ms, options.node_confirms);
+        let read = v1::ReadOptions { r, deadline_ms, node_confirms, session: options.session.clone() };
+        // Reject wrong write options even if the range has no keys.
+        self.preview().delete(v1::DeleteRequest { key: key.clone(), options: Some(options) })?;
+        let batch_max = u32::try_from(self.limits.batch_items_max).unwrap_or(u32::MAX);
+        let listing = self.range(v1::RangeRequest {
+            key,
+            prefix: prefix.unwrap_or_default(),
+            start,
+            end,
+            reverse: false,
+            limit: Some(limit_of(limit.or(Some(LIMIT_DEFAULT)))?.min(batch_max)),
+            show: v1::Show::Keys.into(),
+            next,
+            options: Some(read),
+        })?;
+        Ok((listing, keyspace.causal && !keyspace.typed()))
+    }
+}
+
+/// Rejects a request that may select more keys than its client meant.
+fn check_selection(request: &v1::DeleteRangeRequest) -> Result<(), Fault> {
+    let bounds = [("prefix", &request.prefix), ("start", &request.start), ("end", &request.end)];
+    if let Some((name, _)) = bounds.iter().find(|(_, bound)| bound.as_ref().is_some_and(Bytes::is_empty)) {
+        return Err(Fault::invalid(format!(
+            "{name} is empty. Nothing was deleted; give it a value, or set `all` to delete all sort keys"
+        )));
+    }
+    if request.all == bounds.iter().any(|(_, bound)| bound.is_some()) {
+        return Err(Fault::invalid(
+            "a range delete needs either `all`, or at least one of prefix, start and end. Nothing was deleted",
+        ));
+    }
+    Ok(())
+}

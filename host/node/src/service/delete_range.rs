@@ -1,0 +1,98 @@
+//! Deletes a range of sort keys, one page per call: a range read lists the keys, and a batch deletes them.
+//!
+//! Both are ordinary requests. So watchers, rights, rate limits and the audit log see the delete of each key.
+
+use crate::format::fault::{Fault, Reason};
+use crate::security::Caller;
+use crate::service::convert::{self, check};
+use crate::service::handle::Handle;
+use bytes::Bytes;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::request::Request;
+use mks_proto::v1::{BatchItem, BatchRequest, DeleteRangeRequest, DeleteRangeResponse, Item, Key};
+use std::time::Duration;
+
+/// The time in which the lowest rate limit admits one more operation.
+const RATE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Deletes the next page of a range. `timeout` is the transport's limit for the call.
+///
+/// # Errors
+/// If the request is invalid or not permitted, the listing fails, or no delete of the page is acknowledged.
+pub(crate) async fn delete_page(
+    handle: &Handle,
+    caller: &Caller,
+    request: DeleteRangeRequest,
+    timeout: Option<Duration>,
+) -> Result<DeleteRangeResponse, Fault> {
+    let keyspace = request.key.as_ref().map(|key| key.keyspace.clone()).unwrap_or_default();
+    let options = request.options.clone();
+    let (listing, needs_contexts) = check(handle, caller, |checker| checker.within(timeout).delete_range(request))?;
+    let signer = handle.signer(&listing);
+    let Operation::List(first) = &listing.operation else { return Err(Fault::wrong_answer()) };
+    let this_page = signer.next_page_token(Some(&first.span.start));
+    let page = convert::ranged(handle.call(listing).await, &signer)?;
+    if page.items.is_empty() {
+        let session = options.unwrap_or_default().session;
+        return Ok(DeleteRangeResponse { count: 0, next: page.next, error: None, session });
+    }
+    let delete = |Item { partition_key, sort_key, record, .. }| BatchItem {
+        key: Some(Key { keyspace: keyspace.clone(), partition_key, sort_key }),
+        context: record.filter(|_| needs_contexts).map(|record| record.context).unwrap_or_default(),
+        ..BatchItem::default()
+    };
+    let batch = BatchRequest { items: page.items.into_iter().map(delete).collect(), options };
+    let batch = admit(handle, caller, batch, timeout).await?;
+    let signer = handle.signer(&batch);
+    let reply = handle.call(batch).await;
+    let session = signer.sign_session(&reply);
+    tally(reply, (this_page, page.next), session)
+}
+
+/// Validates and authorizes the deletes of a page.
+async fn admit(
+    handle: &Handle,
+    caller: &Caller,
+    batch: BatchRequest,
+    timeout: Option<Duration>,
+) -> Result<Request, Fault> {
+    let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
+    match checked(batch.clone()) {
+        // The listing may have used the rest of the user's rate limit. Without a pause, every retry could do so again.
+        Err(fault) if fault.reason == Reason::RateLimited => {
+            tokio::time::sleep(RATE_PAUSE).await;
+            checked(batch)
+        }
+        admitted => admitted,
+    }
+}
+
+/// Counts the acknowledged deletes of a batch. If one has failed, the response has the token that repeats the page.
+fn tally(reply: Reply, (this_page, next_page): (Bytes, Bytes), session: Bytes) -> Result<DeleteRangeResponse, Fault> {
+    let Answer::Batch { replies } = reply? else { return Err(Fault::wrong_answer()) };
+    let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;
+    match replies.into_iter().find_map(Result::err).map(Fault::from) {
+        None => Ok(DeleteRangeResponse { count, next: next_page, error: None, session }),
+        Some(fault) if count == 0 => Err(fault),
+        Some(fault) => Ok(DeleteRangeResponse { count, next: this_page, error: Some(fault.into()), session }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_logic::model::time::Hlc;
+    use mks_logic::protocol::error::OpError;
+
+    #[test]
+    fn a_page_that_fails_in_part_keeps_its_count_and_is_repeated() {
+        let of = |replies| tally(Ok(Answer::Batch { replies }), ("this".into(), Bytes::new()), Bytes::new());
+        let deleted = || Ok(Answer::Written { written: Hlc::ZERO, acks: 2, context: None, hints: 0 });
+        let whole = of(vec![deleted(), deleted()]).unwrap();
+        assert_eq!((whole.count, whole.next, whole.error), (2, Bytes::new(), None));
+        let part = of(vec![deleted(), Err(OpError::NoOwner), deleted()]).unwrap();
+        assert_eq!((part.count, &part.next[..], &*part.error.unwrap().reason), (2, &b"this"[..], "NO_OWNER"));
+        assert_eq!(of(vec![Err(OpError::NoOwner)]).unwrap_err().reason, Reason::NoOwner);
+    }
+}
