@@ -51,9 +51,9 @@ pub(super) struct ExportArgs {
     #[arg(long, default_value_t = 4, value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=64))]
     segments: u32,
-    /// Of a data type, export the readable values instead of the states. They can't be imported into that type
+    /// Of a data type, export the stored states, which can be imported, instead of the readable values
     #[arg(long)]
-    readable: bool,
+    states: bool,
     /// Continue an export that was interrupted
     #[arg(long)]
     resume: bool,
@@ -159,13 +159,13 @@ impl Target {
 }
 
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
-    // A resumed export continues in the form that its checkpoint names.
-    let data_type = if args.readable || args.resume {
-        None
-    } else {
-        states::data_type_of(client, &args.keyspace, args.read.deadline).await?
-    };
-    let mut target = Target::open(args, data_type)?;
+    let data_type = states::data_type_of(client, &args.keyspace, args.read.deadline).await;
+    let is_typed = matches!(data_type, Ok(Some(_)));
+    // Other keyspaces have no states, so `--states` changes nothing there.
+    let mut target = Target::open(args, if args.states { data_type? } else { None })?;
+    if is_typed && target.saved.data_type.is_none() {
+        output.remark("these readable values can't be imported into a data type. For that, export with --states");
+    }
     if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
         let title = if target.saved.data_type.is_some() { export_csv::STATES_TITLE } else { export_csv::TITLE };
         target.out.write_all(title.as_bytes()).map_err(anyhow::Error::from)?;
