@@ -2,8 +2,7 @@
 
 use crate::mutex::lock;
 use crate::space::SpaceMonitor;
-use mks_logic::port::{Read, StoreError, Table};
-use std::ops::ControlFlow;
+use mks_logic::port::{StoreError, Table};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -110,43 +109,16 @@ impl Compaction {
         outcome
     }
 
-    /// Returns an upper bound of the output of rewriting `input_bytes` of `table`. If the input is larger than the disk
-    /// budget, this scans `store` to measure the live data.
+    /// Adds the stored size of an entry to `bytes`, the running total of a scan, and applies the rate limit.
     ///
     /// # Errors
-    /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
-    pub(crate) fn output_bytes(&self, store: &dyn Read, table: Table, input_bytes: u64) -> Result<u64, StoreError> {
-        self.output_bytes_in(store, table, (&[], None), input_bytes)
-    }
-
-    /// Like [`Self::output_bytes`], for an input whose keys are all in `start..end`.
-    pub(crate) fn output_bytes_in(
-        &self,
-        store: &dyn Read,
-        table: Table,
-        (start, end): (&[u8], Option<&[u8]>),
-        input_bytes: u64,
-    ) -> Result<u64, StoreError> {
-        let budget = self.space.compaction_budget()?;
-        if input_bytes <= budget {
-            return Ok(input_bytes);
+    /// If the store is closing.
+    pub(crate) fn count(&self, bytes: &mut u64, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let before = *bytes;
+        *bytes += (key.len() + value.len()) as u64 + ENTRY_BYTES;
+        match *bytes / SCAN_STEP_BYTES - before / SCAN_STEP_BYTES {
+            0 => Ok(()),
+            steps => self.throttle(steps * SCAN_STEP_BYTES),
         }
-        let (mut live, mut throttled) = (0, 0);
-        store.scan(table, start, end, &mut |key, value| {
-            live += (key.len() + value.len()) as u64 + ENTRY_BYTES;
-            let is_step = live - throttled >= SCAN_STEP_BYTES;
-            if live > budget || (is_step && self.throttle(live - std::mem::replace(&mut throttled, live)).is_err()) {
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })?;
-        self.pause(Duration::ZERO)?;
-        if live > budget {
-            return Err(StoreError::Full(format!(
-                "a compaction of the table {} may write up to {input_bytes} bytes, and the disk can spare {budget}",
-                table.name()
-            )));
-        }
-        Ok(live)
     }
 }

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use mks_logic::port::{Batch, Change, FreeSpace, Read, StoreError, Table, Visit};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DBRawIterator, DBRecoveryMode, ErrorKind, LiveFile, ReadOptions, WriteBatch,
-    WriteOptions,
+    CompactOptions, DB, DBCompressionType, DBRawIterator, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind,
+    LiveFile, ReadOptions, WriteBatch, WriteOptions,
 };
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +57,10 @@ impl Rocks {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         let families =
             Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(options, table, &cache)));
+        // RocksDB preallocates its first WAL for the largest memtable of any column family, even an unused one.
+        let mut unused = rocksdb::Options::default();
+        unused.set_write_buffer_size(Options::MEMTABLE_BYTES_MIN as usize);
+        let families = families.into_iter().chain([ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, unused)]);
         let database = DB::open_cf_descriptors(&database_options(options, mode), directory, families);
         let database = database.map_err(|e| match e.kind() {
             // RocksDB reports missing files and missing column families with these error kinds.
@@ -85,15 +90,40 @@ impl Rocks {
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
     }
 
+    /// Returns an upper bound of the output of rewriting `input_bytes` of `table`. If the input is larger than the disk
+    /// budget, this scans the table to measure the live data.
+    ///
+    /// # Errors
+    /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
+    fn output_bytes(&self, table: Table, compaction: &Compaction, input_bytes: u64) -> Result<u64, StoreError> {
+        let budget = compaction.space.compaction_budget()?;
+        if input_bytes <= budget {
+            return Ok(input_bytes);
+        }
+        let mut live = 0;
+        self.scan(table, &[], None, &mut |key, value| match compaction.count(&mut live, key, value) {
+            Ok(()) if live <= budget => ControlFlow::Continue(()),
+            _ => ControlFlow::Break(()),
+        })?;
+        compaction.pause(Duration::ZERO)?;
+        if live > budget {
+            return Err(StoreError::Full(format!(
+                "a compaction of the table {} may write up to {input_bytes} bytes, and the disk can spare {budget}",
+                table.name()
+            )));
+        }
+        Ok(live)
+    }
+
     /// Compacts all files of `table` within the disk budget. Returns their size before, in bytes.
     fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<u64, StoreError> {
         let (bytes, budget) = (self.usage(table).bytes, compaction.space.compaction_budget()?);
         // RocksDB may exceed its input limit, because it takes whole files. So the limit is half of the budget.
         let step_bytes = (budget / 2).clamp(FILE_BYTES, COMPACTION_BYTES);
-        let output_bytes = compaction.output_bytes(self, table, bytes.min(2 * step_bytes))?;
+        let output_bytes = self.output_bytes(table, compaction, bytes.min(2 * step_bytes))?;
         // A blob file is deleted only after all key ranges are compacted, so rewriting all needs space for all.
         let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
-        let rewrites_blobs = blob_bytes > 0 && compaction.output_bytes(self, table, bytes).is_ok();
+        let rewrites_blobs = blob_bytes > 0 && self.output_bytes(table, compaction, bytes).is_ok();
         let has_limits = bytes > step_bytes || rewrites_blobs;
         if has_limits {
             self.set_limits(table, step_bytes, if rewrites_blobs { "1.0" } else { "0.25" })?;

@@ -20,6 +20,14 @@ use std::time::{Duration, Instant};
 const BUSY_PERIOD: Duration = Duration::from_millis(2);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
+/// A message to the thread that frees deleted files.
+enum TrashTask {
+    /// Keep this new file open, to free it gradually after its deletion.
+    Hold(PathBuf),
+    /// Look for deleted files now.
+    Collect,
+}
+
 /// Owns the helper threads of one fjall database. Dropping it stops and joins them.
 pub(super) struct Maintenance {
     keyspaces: Vec<Keyspace>,
@@ -29,7 +37,8 @@ pub(super) struct Maintenance {
     trash_emptied: Arc<Mutex<Instant>>,
     /// Has a further reference while a merge for deleted data runs.
     merges: Arc<()>,
-    /// Dropping `wake` and `running` stops the threads. Both are `None` only during `drop`.
+    /// Dropping these senders stops the threads. They are `None` only during `drop`.
+    trash: Option<Sender<TrashTask>>,
     wake: Option<SyncSender<()>>,
     running: Option<Sender<()>>,
     threads: Vec<JoinHandle<()>>,
@@ -43,22 +52,30 @@ impl Maintenance {
         files: Arc<WriteBack>,
         failure: &Failure,
     ) -> io::Result<Self> {
-        let ((wake, woken), (hold, to_hold), (running, stopped)) = (sync_channel(1), channel(), channel());
+        let ((wake, woken), (hold, tasks), (running, stopped)) = (sync_channel(1), channel(), channel());
         let next = keyspaces.iter().map(|keyspace| (keyspace.clone(), keyspace.tree.next_table_id())).collect();
         let (directory, database, trees) = (directory.to_owned(), database.clone(), keyspaces.clone());
         let (trash_emptied, merges) = (Arc::new(Mutex::new(Instant::now())), Arc::new(()));
         let (emptied, merging) = (Arc::clone(&trash_emptied), Arc::downgrade(&merges));
         let is_merging = move || merging.strong_count() > 1;
+        let trash = Some(hold.clone());
         let threads = vec![
             failure.spawn("table-trail", move || {
                 follow_tables(next, &files, &woken, &hold);
                 io::Result::Ok(())
             })?,
-            failure.spawn("trash", move || empty_trash(&directory, &to_hold, &emptied))?,
+            failure.spawn("trash", move || empty_trash(&directory, &tasks, &emptied))?,
             failure.spawn("compactor", move || compactor::run(&database, &trees, &is_merging, &stopped))?,
         ];
         let (wake, running) = (Some(wake), Some(running));
-        Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, wake, running, threads })
+        Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, trash, wake, running, threads })
+    }
+
+    /// Starts to free the files that fjall has deleted. Returns the time for [`Self::has_emptied_trash_since`].
+    pub(super) fn collect_trash(&self) -> Instant {
+        let now = Instant::now();
+        let _ = self.trash.as_ref().map(|trash| trash.send(TrashTask::Collect));
+        now
     }
 
     /// Whether the space of all files that fjall deleted before `time` is free.
@@ -83,7 +100,7 @@ impl Maintenance {
 
 impl Drop for Maintenance {
     fn drop(&mut self) {
-        (self.wake, self.running) = (None, None);
+        (self.trash, self.wake, self.running) = (None, None, None);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
@@ -94,7 +111,7 @@ impl Drop for Maintenance {
 /// files gradually.
 ///
 /// `next` pairs each keyspace with the id of its first SSTable that this function has not seen yet.
-fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<PathBuf>) {
+fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<TrashTask>) {
     let mut period = IDLE_PERIOD;
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
         for (keyspace, next) in &mut next {
@@ -102,23 +119,25 @@ fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Rece
             for number in std::mem::replace(next, end)..end {
                 let path = keyspace.path().join("tables").join(number.to_string());
                 files.follow(path.clone());
-                let _ = hold.send(path);
+                let _ = hold.send(TrashTask::Hold(path));
             }
         }
         period = if files.catch_up() { BUSY_PERIOD } else { IDLE_PERIOD };
     }
 }
 
-fn empty_trash(directory: &Path, to_hold: &Receiver<PathBuf>, emptied: &Mutex<Instant>) -> io::Result<()> {
+fn empty_trash(directory: &Path, tasks: &Receiver<TrashTask>, emptied: &Mutex<Instant>) -> io::Result<()> {
     let (mut trash, mut new, mut collected) = (Trash::default(), Vec::new(), Instant::now());
     let mut pause = IDLE_PERIOD;
     loop {
-        match to_hold.recv_timeout(pause) {
-            Ok(path) => new.push((Instant::now(), path)),
+        let mut is_requested = false;
+        match tasks.recv_timeout(pause) {
+            Ok(TrashTask::Hold(path)) => new.push((Instant::now(), path)),
+            Ok(TrashTask::Collect) => is_requested = true,
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
-        if collected.elapsed() >= IDLE_PERIOD {
+        if is_requested || collected.elapsed() >= IDLE_PERIOD {
             // fjall assigns an SSTable's id shortly before creating the file. So open a new SSTable only one polling
             // interval after its id was seen.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));

@@ -9,7 +9,9 @@ use crate::compaction::{Compaction, Usage};
 use crate::files;
 use fjall::{AbstractTree as _, Keyspace, PersistMode};
 use lsm_tree::compaction::{Leveled, MoveDown, PullDown};
+use lsm_tree::merge::Merger;
 use mks_logic::port::{FreeSpace, StoreError, Table};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +26,10 @@ const MAJOR_OUTPUT_MAX: u64 = 2;
 /// Most files into which a level is split for a stepwise merge. With more, fjall takes too long to choose a step.
 const PIECES_MAX: u64 = 256;
 
+/// Most files that a level may have for a split. The split puts them into level 0 with one more file, and fjall's
+/// workers would merge four files there.
+const SPLIT_FILES_MAX: usize = 2;
+
 /// A reserved key that scans never return. Writing it advances fjall's sequence number, and pads the journal.
 const FILLER_KEY: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0filler";
 /// Bytes by which one write pads the journal.
@@ -32,11 +38,9 @@ const FILLER_BYTES: u64 = 1 << 20;
 const JOURNAL_BYTES: u64 = 64_000_000;
 
 /// Interval at which a compaction checks whether a flush, or another compaction, has ended.
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(5);
 /// Interval at which a compaction checks whether old snapshots are closed. Each check flushes a memtable.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(500);
-/// How long a compaction on a nearly full disk waits for fjall's workers to become idle before it goes on.
-const WORKERS_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a compaction waits for old snapshots, or for fjall's own compactions, before it fails.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -59,35 +63,62 @@ fn level(keyspace: &Keyspace, level: u8) -> Vec<lsm_tree::Table> {
     runs.into_iter().flat_map(|run| run.iter().cloned()).collect()
 }
 
-/// Returns a strategy that merges level 0 into files of `target_bytes`, if the highest other level in use is no larger
-/// than that. If only the last level is in use, the output forms a new level above it.
-fn level_0_strategy(target_bytes: u64) -> Arc<Leveled> {
-    let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(target_bytes);
-    Arc::new(strategy.with_level_ratio_policy(vec![f32::MAX]))
+/// Returns the table files in the `levels` of `keyspace`. A file keeps its disk space while the result refers to it.
+fn files_in(keyspace: &Keyspace, levels: RangeInclusive<u8>) -> Vec<lsm_tree::Table> {
+    let version = keyspace.tree.current_version();
+    let levels = levels.filter_map(|level| version.level(level.into()));
+    levels.flat_map(|level| level.iter()).flat_map(|run| run.iter().cloned()).collect()
+}
+
+/// Returns the ids of the table files in one level of `keyspace`.
+fn ids(keyspace: &Keyspace, number: u8) -> Vec<u64> {
+    level(keyspace, number).iter().map(lsm_tree::Table::id).collect()
 }
 
 fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Returns the input bytes and the key range of the smallest merge that fjall's leveled strategy can choose between two
-/// sorted levels. The strategy takes consecutive files of `lower`, and the files of `upper` within their key range.
-fn smallest_step(upper: &[lsm_tree::Table], lower: &[lsm_tree::Table]) -> Option<(u64, lsm_tree::KeyRange)> {
+/// Returns the input of the smallest merge of the level `number` that fjall's leveled strategy can choose. The strategy
+/// takes consecutive files of the next level, and the files of this level that lie within their key range.
+fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
+    let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {
         let keys = &file.metadata.key_range;
         // The strategy moves a file that overlaps nothing below it, which writes no data.
         let next = lower.get(lower.partition_point(|below| below.metadata.key_range.max() < keys.min()));
         if next.is_none_or(|next| next.metadata.key_range.min() > keys.max()) {
-            return Some((0, keys.clone()));
+            return Some(Vec::new());
         }
         let first = lower.partition_point(|below| below.metadata.key_range.min() <= keys.min()).checked_sub(1)?;
         let last = lower.partition_point(|below| below.metadata.key_range.max() < keys.max());
         let window = lower.get(first..=last)?;
         let covered = lsm_tree::KeyRange::aggregate(window.iter().map(|below| &below.metadata.key_range));
-        let pulled_in = bytes_of(upper.iter().filter(|file| covered.contains_range(&file.metadata.key_range)));
-        Some((bytes_of(window) + pulled_in, covered))
+        let pulled_in = upper.iter().filter(|file| covered.contains_range(&file.metadata.key_range));
+        Some(pulled_in.chain(window).cloned().collect())
     };
-    upper.iter().filter_map(step).min_by_key(|(bytes, _)| *bytes)
+    upper.iter().filter_map(step).min_by_key(|input| bytes_of(input))
+}
+
+/// Returns a strategy that chooses the [`smallest_step`] of the level `number`, which has an input of `input_bytes`.
+///
+/// The leveled strategy compacts the level that exceeds its size limit by the largest factor. The limit of the highest
+/// level in use is the size of one output file, and each ratio leads to the limit of the next level.
+fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
+    // The strategy refuses an input of more than 50 times the size of an output file.
+    let strategy = |file_bytes: u64| Leveled::default().with_table_target_size(file_bytes.max(input_bytes / 25));
+    if number + 1 == LAST_LEVEL {
+        // With a threshold of 0, all limits are 0, and the strategy chooses the deepest level.
+        return Arc::new(strategy(table_bytes).with_l0_threshold(0));
+    }
+    let levels_above = (1..number).skip_while(|above| ids(keyspace, *above).is_empty()).count();
+    let (ratios, file_bytes) = match levels_above.checked_sub(1) {
+        // These ratios give the level a limit of 0, and all levels below it no limit.
+        Some(between) => ([vec![1.0; between], vec![1e-20, 1e30]].concat(), table_bytes),
+        // The factor of level 0 is its number of files.
+        None => (vec![f32::MAX], bytes_of(&level(keyspace, number)) / (ids(keyspace, 0).len() as u64 + 2)),
+    };
+    Arc::new(strategy(file_bytes.min(table_bytes)).with_l0_threshold(1).with_level_ratio_policy(ratios))
 }
 
 /// One compaction of a fjall database that frees the space of deleted data.
@@ -98,11 +129,11 @@ pub(super) struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     pub(super) fn run(&self) -> Result<(), StoreError> {
-        if self.compaction.space.level() == FreeSpace::Exhausted {
-            return Err(StoreError::Full("the disk has no space to flush the memtables".into()));
+        // Files that fjall's own compactions have replaced may be what fills the disk.
+        if self.compaction.space.free()? > 2 * self.fjall.memtable_bytes {
+            self.release()?;
         }
-        self.flush(&Table::ALL)?;
-        self.release()?;
+        self.flush_all()?;
         let rewritten = self.compaction.each_table(|table| self.rewrite(table));
         self.release()?;
         if let Some(bytes_min) = self.compaction.plan.journal_bytes_min {
@@ -141,6 +172,30 @@ impl Rewrite<'_> {
         Ok(())
     }
 
+    /// Flushes all memtables, and frees the replaced files.
+    ///
+    /// After a flush, fjall's workers run several overdue compactions at once, and keep all their input. So on a nearly
+    /// full disk, this first runs these compactions one by one.
+    fn flush_all(&self) -> Result<(), StoreError> {
+        for table in Table::ALL {
+            let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
+            while self.compaction.space.level() == FreeSpace::Low && began.elapsed() < WAIT_MAX {
+                let (before, strategy) = (keyspace.tree.current_version().id(), &keyspace.config.compaction_strategy);
+                self.merge(keyspace, |seqno| keyspace.tree.compact(strategy.clone(), seqno))?;
+                // `release` flushes the metadata, so that table would never come to rest.
+                if table == Table::Meta || keyspace.tree.current_version().id() == before {
+                    break;
+                }
+                self.release()?;
+            }
+            if self.compaction.space.level() == FreeSpace::Exhausted {
+                return Err(StoreError::Full("the disk has no space to flush the memtables".into()));
+            }
+            self.flush(&[table])?;
+        }
+        self.release()
+    }
+
     /// Waits until no snapshot predates this call, and until the files that earlier compactions replaced are freed.
     ///
     /// fjall keeps replaced files until a memtable is rotated after a later write.
@@ -148,13 +203,13 @@ impl Rewrite<'_> {
         let (database, began) = (&self.fjall.database, Instant::now());
         // A flush starts fjall's own compactions. On a nearly full disk, let them end first, because their output
         // competes for the free space.
-        while self.compaction.space.level() != FreeSpace::Enough && began.elapsed() < WORKERS_WAIT_MAX {
+        while self.compaction.space.level() != FreeSpace::Enough && began.elapsed() < WAIT_MAX {
             self.pause(POLL)?;
             if database.active_compactions() == 0 {
                 break;
             }
         }
-        let seqno = database.visible_seqno();
+        let (seqno, began) = (database.visible_seqno(), Instant::now());
         loop {
             self.flush(&[Table::Meta])?;
             if database.supervisor.snapshot_tracker.get_seqno_safe_to_gc() >= seqno {
@@ -165,7 +220,7 @@ impl Rewrite<'_> {
             }
             self.pause(SNAPSHOT_POLL)?;
         }
-        let released = Instant::now();
+        let released = self.fjall.maintenance.collect_trash();
         while !self.fjall.maintenance.has_emptied_trash_since(released) && released.elapsed() < WAIT_MAX {
             self.pause(POLL)?;
         }
@@ -176,69 +231,87 @@ impl Rewrite<'_> {
     fn rewrite(&self, table: Table) -> Result<u64, StoreError> {
         let (keyspace, table_bytes) = (self.fjall.tables.of(table), self.fjall.table_bytes);
         let bytes = keyspace.disk_space();
-        let output = if bytes <= MAJOR_INPUT_MAX * table_bytes { self.make_space(table, bytes)? } else { None };
+        let is_small = bytes <= MAJOR_INPUT_MAX * table_bytes;
+        let output = if is_small { self.make_space(&files_in(keyspace, 0..=LAST_LEVEL), LAST_LEVEL)? } else { None };
         if output.is_some_and(|output| output <= MAJOR_OUTPUT_MAX * table_bytes) {
             self.merge(keyspace, |seqno| keyspace.tree.major_compact(table_bytes, seqno))?;
             return Ok(bytes);
         }
-        let first = u8::from(self.drain_level_0(table)?);
-        (first..LAST_LEVEL).try_for_each(|upper| self.pull_down(table, upper))?;
-        Ok(bytes)
-    }
-
-    /// Tries to merge level 0 of `table` directly into the highest level in use, which skips the empty levels between
-    /// them. Returns whether the files have left level 0.
-    fn drain_level_0(&self, table: Table) -> Result<bool, StoreError> {
-        let keyspace = self.fjall.tables.of(table);
-        let files = level(keyspace, 0);
-        let top_bytes = (1..LAST_LEVEL).map(|n| bytes_of(&level(keyspace, n))).find(|bytes| *bytes > 0).unwrap_or(0);
-        // A worker of fjall may empty the highest level meanwhile, so the merge may include any level but the last.
-        let input_bytes = (0..LAST_LEVEL).map(|n| bytes_of(&level(keyspace, n))).sum();
-        if !files.is_empty() && self.make_space(table, input_bytes)?.is_some() {
-            let strategy = level_0_strategy(self.fjall.table_bytes.max(top_bytes));
-            self.merge(keyspace, |seqno| keyspace.tree.compact(strategy, seqno))?;
-            self.release()?;
+        // A level that does not fit must not keep the levels below it from freeing space.
+        let mut outcome = Ok(bytes);
+        for upper in 0..LAST_LEVEL {
+            match self.pull_down(table, upper) {
+                Err(full @ StoreError::Full(_)) => outcome = Err(full),
+                other => other?,
+            }
         }
-        Ok(level(keyspace, 0).iter().all(|file| files.iter().all(|old| old.id() != file.id())))
+        outcome
     }
 
-    /// Sets disk space aside for a merge of `input_bytes` of `table`. Returns an upper bound of the merge's output in
-    /// bytes, or `None` if the disk has too little space.
-    fn make_space(&self, table: Table, input_bytes: u64) -> Result<Option<u64>, StoreError> {
-        let bytes = match self.compaction.output_bytes(self.fjall, table, input_bytes) {
-            Err(StoreError::Full(_)) => None,
-            other => Some(other?),
-        };
+    /// Sets disk space aside for a merge of `input` into the level `target`. Returns an upper bound of the merge's
+    /// output in bytes, or `None` if the disk has too little space.
+    fn make_space(&self, input: &[lsm_tree::Table], target: u8) -> Result<Option<u64>, StoreError> {
+        let (mut bytes, budget) = (bytes_of(input), self.compaction.space.compaction_budget()?);
+        if bytes > budget {
+            bytes = self.measure_output(input, target, budget)?;
+        }
+        let bytes = (bytes <= budget).then_some(bytes);
         self.compaction.space.set_aside(bytes.unwrap_or(0));
         Ok(bytes)
     }
 
-    /// Merges the level `upper` of `table` with the level below. If the disk has no space for the output, smaller steps
-    /// free some first.
-    fn pull_down(&self, table: Table, upper: u8) -> Result<(), StoreError> {
-        let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
-        let is_last = upper + 1 == LAST_LEVEL;
-        loop {
-            let (above, below) = (level(keyspace, upper), level(keyspace, upper + 1));
-            if above.is_empty() && (!is_last || below.is_empty()) {
-                return Ok(());
+    /// Returns the bytes that a merge of `input` into the level `target` keeps. Stops counting above `bytes_max`.
+    ///
+    /// A scan of the keyspace would count too little, because it also applies the tombstones outside of `input`.
+    fn measure_output(&self, input: &[lsm_tree::Table], target: u8, bytes_max: u64) -> Result<u64, StoreError> {
+        let seqno = self.fjall.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
+        let (mut bytes, mut previous) = (0, None);
+        let mut entries = Merger::new(input.iter().map(lsm_tree::Table::iter).collect());
+        while let Some(entry) = catch_corruption(|| entries.next().transpose().map_err(|e| read_error(&e.into())))? {
+            let is_replaced = previous.as_ref() == Some(&entry.key.user_key);
+            let is_obsolete = is_replaced || (entry.is_tombstone() && target == LAST_LEVEL);
+            if !is_obsolete || entry.key.seqno >= seqno {
+                self.compaction.count(&mut bytes, &entry.key.user_key, &entry.value)?;
             }
-            let input_bytes = bytes_of(above.iter().chain(&below));
-            if self.make_space(table, input_bytes)?.is_none() {
+            if bytes > bytes_max {
+                break;
+            }
+            previous = Some(entry.key.user_key);
+        }
+        Ok(bytes)
+    }
+
+    /// Merges the level `upper` of `table` with the level below. If the disk has no space for the output, it merges in
+    /// smaller steps.
+    fn pull_down(&self, table: Table, upper: u8) -> Result<(), StoreError> {
+        let (keyspace, mut began) = (self.fjall.tables.of(table), Instant::now());
+        let (is_last, input) = (upper + 1 == LAST_LEVEL, || files_in(keyspace, upper..=upper + 1));
+        while !ids(keyspace, upper).is_empty() || (is_last && !input().is_empty()) {
+            if self.make_space(&input(), upper + 1)?.is_none() {
                 if is_last {
                     self.split(table)?;
                 }
-                let files = level(keyspace, LAST_LEVEL - 1).len();
-                self.merge_in_steps(table)?;
-                let left = level(keyspace, LAST_LEVEL - 1).len();
-                // A file that no step can take has few keys for the data below it, so it hides little of that data.
-                if is_last && files > 0 && left <= files / 2 {
+                let files = ids(keyspace, upper).len();
+                let refused_bytes = self.merge_in_steps(table, upper)?;
+                // No step takes a file that reaches beyond an end of the next level. If it is one of many, it may stay.
+                if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
-                } else if !is_last && left < files {
-                    continue;
                 }
-                let name = table.name();
-                return Err(StoreError::Full(format!("rewriting the table {name} needs up to {input_bytes} bytes")));
+                // The merge may fit once the level below has been emptied.
+                if !is_last {
+                    let below = ids(keyspace, upper + 1).len();
+                    self.merge_in_steps(table, upper + 1)?;
+                    if ids(keyspace, upper + 1).len() < below {
+                        began = Instant::now();
+                        continue;
+                    }
+                }
+                let bytes = refused_bytes.unwrap_or_else(|| bytes_of(&input()));
+                let (name, budget) = (table.name(), self.compaction.space.compaction_budget()?);
+                return Err(StoreError::Full(format!(
+                    "the next step for the table {name} may write {bytes} bytes, and the disk can spare {budget}; \
+                     free some disk space, or delete more data"
+                )));
             }
             if self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(PullDown(upper, upper + 1)), seqno))? {
                 return self.release();
@@ -249,55 +322,61 @@ impl Rewrite<'_> {
             }
             self.pause(SNAPSHOT_POLL)?;
         }
+        Ok(())
     }
 
     /// Splits the second to last level of `table` into small files, so that each overlaps little of the last level. One
     /// file of tombstones can otherwise span the whole keyspace. Does nothing while a higher level has files.
     fn split(&self, table: Table) -> Result<(), StoreError> {
-        let keyspace = self.fjall.tables.of(table);
-        let (above, step_bytes) = (level(keyspace, LAST_LEVEL - 1), self.compaction.space.compaction_budget()? / 8);
-        let pieces = (bytes_of(&level(keyspace, LAST_LEVEL)) / step_bytes.max(1)).min(PIECES_MAX);
-        if above.is_empty() || pieces <= above.len() as u64 || self.make_space(table, bytes_of(&above))?.is_none() {
+        let (keyspace, budget) = (self.fjall.tables.of(table), self.compaction.space.compaction_budget()?);
+        let files = ids(keyspace, LAST_LEVEL - 1).len();
+        let pieces = (bytes_of(&level(keyspace, LAST_LEVEL)) / (budget / 8).max(1)).min(PIECES_MAX);
+        if !(1..=SPLIT_FILES_MAX).contains(&files) || pieces <= SPLIT_FILES_MAX as u64 {
+            return Ok(());
+        }
+        // A merge of level 0 does not compress, so its output may be larger than its input.
+        let bytes = self.measure_output(&level(keyspace, LAST_LEVEL - 1), LAST_LEVEL - 1, budget)?;
+        if bytes > budget {
             return Ok(());
         }
         // Only a merge of level 0 lets the caller choose small files, so move the level there. Reads take level 0 for
         // the newest data. So the levels between must be empty, and no flush may add a file before the move.
         let no_flush = keyspace.tree.get_flush_lock();
-        if (0..LAST_LEVEL - 1).any(|n| !level(keyspace, n).is_empty()) {
+        if !files_in(keyspace, 0..=LAST_LEVEL - 2).is_empty() {
             return Ok(());
         }
         self.change(|| Ok(keyspace.tree.compact(Arc::new(MoveDown(LAST_LEVEL - 1, 0)), 0)?))?;
         drop(no_flush);
+        self.compaction.space.set_aside(bytes);
         // Add a second, overlapping file. fjall would move a single sorted run back without rewriting it.
         self.flush(&[table])?;
-        let strategy = level_0_strategy(bytes_of(&above).div_ceil(pieces));
-        self.merge(keyspace, |seqno| keyspace.tree.compact(strategy, seqno))?;
+        // The last level is larger than one file of this strategy, so the output forms a new level above it.
+        let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
+        let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
+        self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
         self.release()
     }
 
-    /// Merges the second to last level into the last level, a few files at a time, while each step fits on the disk.
-    fn merge_in_steps(&self, table: Table) -> Result<(), StoreError> {
+    /// Merges the level `upper` into the level below, a few files at a time. If it stops at a step that does not fit on
+    /// the disk, it returns the input bytes of that step.
+    fn merge_in_steps(&self, table: Table, upper: u8) -> Result<Option<u64>, StoreError> {
         let keyspace = self.fjall.tables.of(table);
-        let upper = || level(keyspace, LAST_LEVEL - 1);
-        for _ in 0..upper().len() {
-            let above = upper();
-            let Some((bytes, keys)) = smallest_step(&above, &level(keyspace, LAST_LEVEL)) else { break };
-            let end = [keys.max().as_ref(), &[0]].concat();
-            match self.compaction.output_bytes_in(self.fjall, table, (keys.min(), Some(&end)), bytes) {
-                Err(StoreError::Full(_)) => break,
-                output => self.compaction.space.set_aside(output?),
+        // The files of level 0 overlap, so they can only be merged all at once.
+        let steps_max = if upper == 0 { 0 } else { ids(keyspace, upper).len() };
+        for _ in 0..steps_max {
+            let Some(input) = smallest_step(keyspace, upper) else { break };
+            let bytes = bytes_of(&input);
+            // Above the last level, fjall may merge level 0 instead, if the step is far larger than the upper level.
+            let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
+            if is_risky || self.make_space(&input, upper + 1)?.is_none() {
+                return Ok(Some(bytes));
             }
-            // With a threshold of 0, every level is over its size limit, and the strategy chooses the deepest one. It
-            // refuses an input of more than 50 times the target size of a file.
-            let target_bytes = self.fjall.table_bytes.max(bytes / 25);
-            let strategy = Leveled::default().with_l0_threshold(0).with_table_target_size(target_bytes);
-            self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
+            drop(input);
+            let strategy = step_strategy(keyspace, upper, bytes, self.fjall.table_bytes);
+            self.merge(keyspace, |seqno| keyspace.tree.compact(strategy, seqno))?;
             self.release()?;
-            if upper().iter().map(lsm_tree::Table::id).eq(above.iter().map(lsm_tree::Table::id)) {
-                break;
-            }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Runs `merge` under the rate limit. `merge` gets the sequence number below which old versions may be dropped.
@@ -337,7 +416,33 @@ impl Rewrite<'_> {
                 break;
             }
         }
-        self.flush(&Table::ALL)?;
-        self.release()
+        self.flush_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use fjall::{Database, KeyspaceCreateOptions};
+
+    #[test]
+    fn a_step_takes_one_file_of_the_chosen_level() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().unwrap();
+        let keyspace = database.keyspace("records", KeyspaceCreateOptions::default).unwrap();
+        for number in [6, 5, 4, 3, 2, 0] {
+            for key in 0..4 {
+                keyspace.insert([key], [number]).unwrap();
+                keyspace.tree.flush_active_memtable(0).unwrap();
+            }
+            keyspace.tree.compact(Arc::new(MoveDown(0, number)), 0).unwrap();
+        }
+        for number in (2..LAST_LEVEL).rev() {
+            let input = smallest_step(&keyspace, number).unwrap();
+            let files = ids(&keyspace, number).len();
+            keyspace.tree.compact(step_strategy(&keyspace, number, bytes_of(&input), 1 << 20), 0).unwrap();
+            assert_eq!(ids(&keyspace, number).len(), files - 1, "level {number}");
+        }
+        assert_eq!(ids(&keyspace, 0).len(), 4);
     }
 }

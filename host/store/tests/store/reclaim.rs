@@ -5,6 +5,7 @@ use crate::{durable, small};
 use bytes::Bytes;
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use mks_store::{Engine, Options, open};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::process::Command;
@@ -14,18 +15,27 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: u64 = 16 << 10;
 /// Number of values that make up 16 MiB.
 const KEYS: u64 = 1_024;
+/// Keys from this number on are like those of small records: they begin with a hash, and have values of 1 KiB.
+const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
 const FIXED_BYTES: u64 = 4 << 20;
 
 fn key(n: u64) -> Bytes {
-    n.to_be_bytes().to_vec().into()
+    let mut hasher = DefaultHasher::new();
+    hasher.write_u64(n);
+    let prefix = if n < SMALL { 0 } else { hasher.finish() };
+    [prefix.to_be_bytes(), n.to_be_bytes()].concat().into()
+}
+
+const fn value_bytes(n: u64) -> u64 {
+    if n < SMALL { VALUE_BYTES } else { 1 << 10 }
 }
 
 /// Returns the incompressible value of key number `n`.
 fn value(n: u64) -> Bytes {
     let mut state = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut value = Vec::new();
-    for _ in 0..VALUE_BYTES / 8 {
+    for _ in 0..value_bytes(n) / 8 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
@@ -44,8 +54,9 @@ fn fill(store: &dyn Store, keys: Range<u64>) {
 
 /// Deletes `keys`, and returns the bytes of their values.
 fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
-    let batch: Vec<_> = keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect();
-    let bytes = batch.len() as u64 * VALUE_BYTES;
+    let mut bytes = 0;
+    let keys = keys.inspect(|n| bytes += value_bytes(*n));
+    let batch = keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect();
     store.apply_deletes(batch, Durability::Sync).unwrap();
     bytes
 }
@@ -53,12 +64,13 @@ fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
 fn assert_holds(store: &dyn Store, keys: impl Iterator<Item = u64>) {
     let mut found = Vec::new();
     let mut visit = |key: &[u8], stored: &[u8]| {
-        let n = u64::from_be_bytes(key.try_into().unwrap());
+        let n = u64::from_be_bytes(key[8..].try_into().unwrap());
         assert!(stored == value(n), "the value of key {n}");
         found.push(n);
         ControlFlow::Continue(())
     };
     store.scan(Table::Records, &[], None, &mut visit).unwrap();
+    found.sort_unstable();
     assert_eq!(found, Vec::from_iter(keys));
 }
 
@@ -182,6 +194,17 @@ fn closing_the_store_abandons_a_running_compaction() {
 }
 
 #[test]
+fn the_first_write_takes_little_space() {
+    for engine in durable() {
+        let home = tempfile::tempdir().unwrap();
+        let store = open(&small(engine, home.path())).unwrap();
+        fill(&*store, 0..1);
+        let used = du(home.path());
+        assert!(used < FIXED_BYTES, "{engine}: {used} bytes are in use");
+    }
+}
+
+#[test]
 fn a_full_disk_accepts_deletes_and_then_writes_again() {
     for engine in durable() {
         let Some(disk) = SmallDisk::mount() else { return };
@@ -199,23 +222,22 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 }
 
 #[test]
-#[ignore = "it fails for some layouts of fjall's levels, which depend on the timing of fjall's workers"]
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
+    // 12 MiB are deleted, and 20 MiB remain.
+    let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
     // RocksDB writes files of 64 MiB, so it can't work in steps on such a small disk.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        let options = Options { reserve_bytes: 12 << 20, ..small(engine, &directory) };
-        let store = open(&options).unwrap();
-        fill(&*store, 0..2 * KEYS);
-        // Reopening deletes the files that the engine has replaced, so only deleted data can free space later.
-        drop(store);
-        let store = open(&options).unwrap();
+        // As with the default options, the reserve has the size of 24 table files of fjall.
+        let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
+        fill(&*store, deleted.start..live.end);
+        // This leaves no overdue compactions and no replaced files, so only deleted data can free space later.
+        compact(&*store);
         let (full, free) = (du(&directory), store.stats().disk.unwrap().free_bytes);
-        std::fs::write(disk.path.join("ballast"), vec![1; free as usize - (11 << 20)]).unwrap();
-        let deleted = KEYS / 4..KEYS + KEYS / 4;
+        std::fs::write(disk.path.join("ballast"), vec![1; free as usize - (5 << 20)]).unwrap();
         store.note_garbage(delete(&*store, deleted.clone()));
-        wait_until(&*store, || du(&directory) < full - KEYS * VALUE_BYTES / 2 && put(&*store, 2 * KEYS).is_ok());
-        assert_holds(&*store, (0..=2 * KEYS).filter(|n| !deleted.contains(n)));
+        wait_until(&*store, || du(&directory) < full - (10 << 20) && put(&*store, live.end).is_ok());
+        assert_holds(&*store, live.start..=live.end);
     }
 }
