@@ -70,7 +70,7 @@ async fn a_directory_of_another_cluster_is_refused() {
     for node in [1, 4] {
         third.start(node).await;
     }
-    wait("node 4 is in the other cluster", || third.state(1).members.contains_key(&NodeId(4)).then_some(())).await;
+    wait("node 4 has stored its cluster", || third.state(4).members.contains_key(&NodeId(4)).then_some(())).await;
     third.kill(4).await;
     options.store = third.store(4);
     let refused = cluster.start_with(4, options).await;
