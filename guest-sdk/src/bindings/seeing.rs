@@ -131,8 +131,8 @@ pub mod exports {
                     Damaged,
                     /// The stored value names an encryption key or a format that this adapter does not use. The output is empty.
                     ///
-                    /// The node never opens a data directory of another format, so this also indicates corruption. The node
-                    /// restores the record from other replicas, and counts this case separately from `damaged`.
+                    /// The node never opens a data directory that was written in another format, so the value must be corrupt. The
+                    /// node restores the record from other replicas, and counts this case separately from `damaged`.
                     Foreign,
                 }
                 impl ::core::fmt::Debug for Outcome {
@@ -165,7 +165,8 @@ pub mod exports {
                         }
                     }
                 }
-                /// The decoded values that `unpack` returns, laid out as in `rows`, and whether each value could be decoded.
+                /// The result of `unpack`. It holds the decoded values, concatenated as in the input. For each value, it also
+                /// reports whether decoding succeeded.
                 #[derive(Clone)]
                 pub struct Unpacked {
                     pub values: _rt::Vec<u8>,

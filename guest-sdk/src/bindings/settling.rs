@@ -194,7 +194,7 @@ pub mod exports {
                         }
                     }
                 }
-                /// The metadata of one version. The fields correspond to the lists in `resolve.columns`.
+                /// The metadata of one version of a key. `by-metadata` receives the same fields, as one list per field.
                 #[repr(C)]
                 #[derive(Clone, Copy)]
                 pub struct Sibling {
@@ -239,11 +239,12 @@ pub mod exports {
                     KeepSome(_rt::Vec<u32>),
                     /// Keep all versions as siblings.
                     KeepAll,
-                    /// Replace all versions with this value. Its size is limited to the combined size of all values, plus 64 KiB.
+                    /// Replace all versions with this merged value. The value may be at most 64 KiB larger than all conflicting
+                    /// values together.
                     ///
-                    /// With `at-write`, the new version gets the latest timestamp of the siblings. Its dot has node 0, incarnation
-                    /// 0 and a hash of its contents as the counter. Replicas that merge independently thus create identical
-                    /// versions.
+                    /// If the resolver runs on writes (`at-write`), the new version gets the latest timestamp of the siblings. The
+                    /// new version's dot has node 0 and incarnation 0, and the dot's counter is a hash of the version's contents.
+                    /// Replicas that merge independently thus create identical versions.
                     Merged(_rt::Vec<u8>),
                 }
                 impl ::core::fmt::Debug for Verdict {

@@ -713,8 +713,8 @@ pub mod exports {
                 /// The identity of an engine and the options that it accepts.
                 #[derive(Clone, PartialEq)]
                 pub struct Description {
-                    /// Engines with the same name open each other's files. A version that cannot read the files of its predecessor
-                    /// must use a new name.
+                    /// The name and version of the engine. Engines with the same name must be able to open each other's files. A
+                    /// release that cannot read the files of the previous release must use a new name.
                     pub info: Info,
                     pub options: _rt::Vec<OptionDoc>,
                 }
@@ -745,7 +745,8 @@ pub mod exports {
                     /// - Last in table 1 (epoch log) and table 2 (node metadata), because the node stops if it cannot write them.
                     ///   These tables are small.
                     pub tables: u8,
-                    /// True if the store is new and has no files. If false, an empty directory means that the store is damaged.
+                    /// True if the store is being created, and so has no files yet. If false, the engine must treat an empty
+                    /// directory as a damaged store.
                     pub is_new: bool,
                 }
                 impl ::core::fmt::Debug for Config {
