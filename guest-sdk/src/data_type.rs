@@ -58,11 +58,11 @@ use core::marker::PhantomData;
 pub struct Context {
     /// The id of the node that runs the update.
     pub node: u64,
-    /// An opaque id of the node's incarnation. It changes each time the node starts, after the node has lost or dropped
-    /// records, and when the value starts empty again.
+    /// An opaque id of the node's incarnation. The id changes each time the node starts, and after the node has lost or
+    /// dropped records. It also changes when the key's state is reset to empty.
     pub incarnation: u64,
-    /// A sequence number that increases with each update by this node and incarnation. Successive updates of one key
-    /// may skip numbers.
+    /// A sequence number that increases with each update by this node, within one incarnation (such as one run of the
+    /// node). Successive updates of one key may skip numbers.
     pub counter: u64,
     /// The host's hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub now: u64,
@@ -77,7 +77,7 @@ impl Context {
     }
 }
 
-/// The source of an update: a (node, incarnation) pair.
+/// The source of an update: (node id, incarnation). A node's incarnation changes, for example, at each restart.
 pub type Actor = (u64, u64);
 
 /// The replicated state of a data type. Deltas use the same type. `Default` gives the state of a key that does not

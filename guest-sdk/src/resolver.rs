@@ -21,7 +21,7 @@ pub struct Sibling {
     pub node: u64,
     /// The coordinator's incarnation, which changes each time that node starts.
     pub incarnation: u64,
-    /// The sequence number of the write within the coordinator's incarnation, starting at 1.
+    /// The sequence number of the write at its coordinator. Each incarnation (start) of a node counts from 1.
     pub counter: u64,
     /// The timestamp of the write, from a hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub written: u64,

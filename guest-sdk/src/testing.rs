@@ -6,7 +6,7 @@
 //! # use mks_guest_sdk::resolver::{Conflict, Resolver, Verdict};
 //! use mks_guest_sdk::testing::{Options, check_resolver};
 //!
-//! /// Keeps the one in the middle: which one that is depends on who met first.
+//! /// Keeps the middle version. This is a bug: the winner depends on the order in which replicas merge.
 //! struct Middle;
 //! # impl Resolver for Middle {
 //! #     const NAME: &'static str = "middle";

@@ -323,7 +323,7 @@ mod tests {
     use super::*;
 
     /// A test adapter that appends three things to each value: random bytes, the adapter's settings, and the value's
-    /// name in the store. Decoding verifies the settings and the name.
+    /// name (its table and key). Decoding verifies the settings and the name.
     struct Labels;
 
     impl ValueAdapter for Labels {
@@ -352,7 +352,7 @@ mod tests {
         }
     }
 
-    /// The test input for encoding one value: (name in the store, value, random bytes).
+    /// The test input for encoding one value: (name made of table and key, value, random bytes).
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {

@@ -33,7 +33,7 @@ use core::marker::PhantomData;
 /// The code that a resolver's `by-metadata` export returns if it needs the values. The node then calls `by-value`.
 const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
 
-/// When a node runs a [`ValueResolver`].
+/// Selects whether a node runs a [`ValueResolver`] on writes or on reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Moment {
     /// Each replica resolves a conflict as soon as it has concurrent versions, and stores the result. The result may

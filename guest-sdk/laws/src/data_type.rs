@@ -18,7 +18,7 @@ pub struct Update<'a> {
     pub node: u64,
     /// The node's incarnation, which changes each time the node starts.
     pub incarnation: u64,
-    /// A sequence number that increases with each update by this node and incarnation, possibly with gaps.
+    /// A sequence number that increases with each update by this node, possibly with gaps.
     pub counter: u64,
     /// The time of the update, from a hybrid logical clock.
     pub now: u64,

@@ -48,7 +48,7 @@ pub trait Engine {
     /// Returns all entries of a table in a view (an open snapshot), in key order.
     fn scan(&mut self, view: u32, table: u8) -> Result<Entries, String>;
 
-    /// Closes a view and releases its snapshot.
+    /// Releases the snapshot with the id `view`.
     fn close_view(&mut self, view: u32);
 
     /// Runs one small step of background work, such as compaction.

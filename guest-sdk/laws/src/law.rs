@@ -87,7 +87,7 @@ pub enum Law {
     View,
     /// After a crash, a storage engine contains a prefix of the written batches, which includes all synced batches.
     Crash,
-    /// A value adapter decodes each value that it has encoded to the original bytes.
+    /// A value adapter must round-trip every value: encoding and then decoding returns the original bytes.
     Value,
     /// A value adapter that has a secret key must detect tampering. It must reject a stored value that was modified, or
     /// that was copied from another record.

@@ -14,7 +14,7 @@ pub struct Version {
     pub node: u64,
     /// The coordinator's incarnation, which changes each time that node starts.
     pub incarnation: u64,
-    /// The sequence number of the write within the coordinator's incarnation.
+    /// The sequence number of the write at its coordinator. Each incarnation (start) of a node counts separately.
     pub counter: u64,
     /// The timestamp of the write, from a hybrid logical clock.
     pub written: u64,

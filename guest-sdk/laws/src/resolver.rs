@@ -60,8 +60,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // One check passes the tested conflict to the resolver in a batch with unrelated conflicts. Derive those
-        // conflicts from this test case's random seed, so that one seed reproduces the whole case.
+        // The batching check mixes the tested conflict with unrelated conflicts. Generate the unrelated conflicts from
+        // this test case's random seed too, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -336,7 +336,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// A test resolver that resolves each conflict by value with a closure.
+    /// A test resolver that always requests the values of a conflict, and lets a closure decide.
     struct By<F>(F);
 
     impl<F: Fn(Life, &[Version]) -> Answer> Resolver for By<F> {

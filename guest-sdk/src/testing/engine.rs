@@ -99,7 +99,7 @@ impl<E: StorageEngine> Opened<E> {
         }
     }
 
-    /// Closes a view and drops its snapshot.
+    /// Releases the snapshot with the id `view`.
     pub fn close_view(&mut self, view: u32) {
         self.0.close_view(view);
     }

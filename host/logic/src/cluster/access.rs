@@ -1,4 +1,4 @@
-//! Role-based access control (RBAC): users, roles, API tokens and revoked certificates, and the rights that follow.
+//! Role-based access control (RBAC): users, roles, API tokens and revoked certificates determine each client's rights.
 //!
 //! A node derives rights from its latest state for each operation. It caches none, so a revocation needs no
 //! invalidation. The node verifies secrets and expiry times before it makes a [`Credential`].

@@ -14,27 +14,28 @@ use serde::{Deserialize, Serialize};
 
 /// Detects a data directory that is an outdated copy, which would bring back overwritten or deleted values.
 ///
-/// Each start of a node has a boot id, and the data directory stores these ids. To be admitted, the directory must
-/// contain the boot id of the node's last admitted start. It must also be as recent as the node's last report to
-/// tombstone GC.
+/// Each start of a node has a random boot id, and the data directory stores these ids. The cluster records the boot id
+/// whenever it lets the node join or rejoin. A restarting node is refused if its directory lacks the recorded id. The
+/// directory must also be as recent as the node's last report to tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
-    /// The boot id of this node's last start that the cluster admitted, as recorded in the data directory.
+    /// The random id (boot id) of the last start at which this node joined or rejoined the cluster, according to the
+    /// data directory.
     pub admitted: Option<u128>,
-    /// The epoch that the data directory had reached when the node first restarted after its last admission to the
-    /// cluster. An old copy of the directory has an older epoch.
+    /// The cluster epoch that the data directory had reached when the node's last successful run ended. A run is
+    /// successful if the node joined or rejoined the cluster. An old copy of the directory has an older epoch.
     pub epoch: Epoch,
-    /// The boot id of each start since the node last recorded its admission to the cluster. Includes the current start.
-    /// An empty list means that the data directory is assumed to be up to date.
+    /// The random id (boot id) of each start since the node last recorded that it joined or rejoined the cluster.
+    /// Includes the current start. If the list is empty, the data directory is assumed to be up to date.
     pub since: Vec<u128>,
 }
 
 impl BootIds {
     /// Whether the data directory is up to date, and not a restored copy.
     ///
-    /// `boot_id` identifies the node's last start that the cluster admitted. `drained` is the epoch up to which the
-    /// node has reported its writes as finished, for tombstone GC. A node sends that report at least two epochs later.
-    /// So an up-to-date directory has reached epoch `drained + 2`.
+    /// `boot_id` identifies the last start at which the node joined or rejoined the cluster. The node has reported to
+    /// tombstone GC that its writes up to the epoch `drained` have finished. A node sends such a report in epoch
+    /// `drained + 2` at the earliest. So a directory with an earlier epoch is an old copy.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds

@@ -193,8 +193,8 @@ impl State {
             .map_err(|error| Refusal::Invalid(error.to_string()))
     }
 
-    /// The epoch log entry that starts the move to a new ring, if one is due. The leader proposes the entry. Slow for
-    /// large clusters.
+    /// The Raft log entry that starts the move to a new ring, if a new ring is due. The leader proposes the entry. Slow
+    /// for large clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<super::Entry> {
         if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {

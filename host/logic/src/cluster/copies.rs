@@ -40,7 +40,8 @@ impl State {
         self.wanted.get(&id).copied().or_else(|| self.copies(id).map(|(_, next)| next))
     }
 
-    /// The larger of a keyspace's current and next N. Zero if the keyspace does not exist.
+    /// A keyspace's replication factor N. While N is changing, returns the larger of the old and new N. Zero if the
+    /// keyspace does not exist.
     #[must_use]
     pub fn copies_max(&self, id: KeyspaceId) -> u8 {
         self.copies(id).map_or(0, |(now, next)| now.n.max(next.n))
@@ -51,7 +52,7 @@ impl State {
         self.keyspaces.keys().map(|id| (*id, self.copies_max(*id)))
     }
 
-    /// The largest current or next N of all keyspaces.
+    /// The largest replication factor N of all keyspaces. While an N is changing, both its old and new value count.
     #[must_use]
     pub fn widest(&self) -> u8 {
         self.all_copies_max().map(|(_, copies)| copies).max().unwrap_or(0)

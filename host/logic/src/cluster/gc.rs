@@ -29,9 +29,9 @@ pub const CONFIRM_MAX: usize = 4_096;
 /// A limit for tombstone GC, made of an epoch and a timestamp. Every write from a later epoch has a higher timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Watermark {
-    /// The last epoch that the watermark covers.
+    /// The last epoch whose tombstones this GC watermark covers.
     pub epoch: Epoch,
-    /// A lower bound for later writes: every write after the watermark's epoch has a higher timestamp than this.
+    /// Every write from an epoch later than `epoch` has a higher timestamp than this value.
     pub clock: Hlc,
 }
 
@@ -287,7 +287,8 @@ impl State {
     }
 
     /// Finds the latest epoch up to which all living members have finished their writes and hints. From then on, owners
-    /// refuse delayed writes from that epoch or earlier, which tombstone GC requires. Runs after every log entry.
+    /// refuse delayed writes from that epoch or earlier. Otherwise such a write could bring back a value after GC has
+    /// removed its tombstone. Runs after every log entry.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -297,9 +298,8 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Compute a lower bound for all timestamps assigned after `epoch`, from the clocks that the members have
-        // reported. Skip reports for later epochs: a member may have assigned timestamps below the clock in such a
-        // report.
+        // Compute a lower bound for all timestamps assigned after `epoch`, from the clock readings that the members
+        // have reported. Skip reports for later epochs, because their readings may be too high for this bound.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

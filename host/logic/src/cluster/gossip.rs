@@ -1,11 +1,11 @@
 //! Failure detection with SWIM (Das et al. 2002, with suspicion and refutation), implemented by the foca crate.
 //!
-//! The epoch log decides which nodes are *members*; this module only detects which members *respond*. The result
-//! affects routing and hints, never ownership.
+//! The cluster's Raft log decides which nodes are *members*; this module only detects which members *respond*. The
+//! result affects routing and hints, never ownership.
 //!
-//! foca trusts all its input, so this module validates each datagram first. The authenticated sender must be in the
-//! member list with exactly its incarnation, and the whole datagram must be well-formed. Updates about other nodes
-//! reach foca only if they name a member with its current incarnation.
+//! foca trusts all its input, so this module validates each datagram first. The whole datagram must be well-formed. The
+//! authenticated sender must be a member, and must use its current incarnation (start number). Updates about other
+//! nodes reach foca only if they name a member with its current incarnation.
 
 use crate::cluster;
 use crate::model::id::{Incarnation, NodeId};
@@ -97,7 +97,7 @@ impl GossipSettings {
             num_indirect_probes: fanout.saturating_add(EXTRA_PROBERS),
             max_transmissions: const { NonZeroU8::new(10).expect("10 is not 0") },
             suspect_to_down_after: Duration::from_millis(self.suspicion_ms),
-            // Only the epoch log removes members, through `Membership::roster`.
+            // The SWIM library must never remove a member by itself. Only `Membership::roster` removes members.
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
@@ -119,10 +119,10 @@ pub enum Dropped {
     /// The datagram was sent before its sender's latest restart, so it has an outdated incarnation.
     #[error("its sender has restarted since")]
     Stale,
-    /// The sender's incarnation is newer than the one in this node's epoch log.
+    /// The sender has restarted, but this node has not yet applied the Raft log entry that records the restart.
     #[error("its sender's incarnation is not in our epoch log yet")]
     Ahead,
-    /// The datagram is addressed to another node or another incarnation of this node: a replay, or a routing error.
+    /// The datagram is addressed to another node, or to another run of this node. It was replayed or misrouted.
     #[error("it is not for this incarnation of this node")]
     Misdirected,
     /// The sender in the header is not the node that signed the datagram.
@@ -157,7 +157,8 @@ type Swim = Foca<Identity, Wire, ChaCha8Rng, NoCustomBroadcast>;
 /// Outgoing datagrams: the recipient, and the bytes that the caller must sign and send.
 pub type Datagrams = Vec<(NodeId, Bytes)>;
 
-/// The SWIM failure detector of one incarnation of this node. A new incarnation needs a new instance.
+/// The SWIM failure detector of this node. It is tied to one incarnation (start number) of the node, so a new
+/// incarnation needs a new detector.
 pub struct Membership {
     me: NodeId,
     incarnation: Incarnation,
@@ -193,7 +194,8 @@ impl fmt::Debug for Membership {
 impl Membership {
     /// Creates a failure detector that has no members until the first call of [`Membership::roster`].
     ///
-    /// `incarnation` is the one that the epoch log granted to this process. Equal seeds and inputs give equal outputs.
+    /// `incarnation` is the start number that the cluster assigned to this process. Equal seeds and inputs give equal
+    /// outputs.
     #[must_use]
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64, settings: &GossipSettings) -> Self {
         let (rng, settings) = (ChaCha8Rng::seed_from_u64(seed), settings.clamped());
@@ -213,15 +215,17 @@ impl Membership {
         }
     }
 
-    /// Sets the member list from the epoch log. Call this whenever the members may have changed.
+    /// Sets the list of cluster members. Call this whenever the members may have changed.
     ///
     /// This node gossips only with members. A new or restarted member is presumed alive, and is contacted and probed.
-    /// If that member is not running, this is detected as fast as any other failure. A removed member is forgotten.
+    /// If that member is not running, the probes detect this as fast as any other failure. A removed member is
+    /// forgotten.
     pub fn roster(&mut self, now: Now, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
         let mut roster = BTreeMap::new();
         // A node that is not a member gossips with no other node.
         if members.contains_key(&self.me) {
-            // Incarnation zero marks a member that was never admitted.
+            // Skip members whose incarnation (start number) is zero. The cluster has not yet recorded any start of
+            // them.
             roster.extend(members.iter().map(|(id, m)| (*id, m.incarnation)).filter(|(_, i)| *i > Incarnation(0)));
             roster.insert(self.me, self.incarnation);
         }
@@ -248,10 +252,11 @@ impl Membership {
         self.resume_probing(now, out);
     }
 
-    /// Handles a datagram whose signature proved that `from` sent it in `incarnation`.
+    /// Handles a gossip datagram. The caller has verified the sender's node id (`from`) and start number
+    /// (`incarnation`) by the datagram's signature.
     ///
     /// # Errors
-    /// [`Dropped`], and nothing changed.
+    /// [`Dropped`] if the datagram is rejected. The failure detector is then unchanged.
     pub fn datagram(
         &mut self,
         now: Now,
@@ -369,8 +374,8 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// Returns the highest rejoin counter that the datagram attributes to this node's current incarnation. A node
-    /// increments that counter (`renewal`) to rejoin after gossip has declared the node down.
+    /// Returns the highest rejoin counter (`renewal`) that `datagram` gives for this node's current run. A node
+    /// increments its rejoin counter when gossip has wrongly declared the node down.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -406,8 +411,9 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// Returns the SWIM identity to put in a message to a member. Prefers the identity last seen in gossip. If the
-    /// identity's rejoin counter is wrong, the member can correct the counter when the message arrives.
+    /// Returns the SWIM identity with which to address a member, preferably the identity last seen in gossip. An
+    /// identity includes a counter of the member's rejoins. If that counter is wrong, the member can correct it on
+    /// receipt.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -458,7 +464,7 @@ impl Membership {
     }
 }
 
-/// Whether a gossip identity names a member with its current incarnation, and has a plausible rejoin counter.
+/// Whether a gossip identity names a member's current run (incarnation), and claims at most [`RENEWALS_MAX`] rejoins.
 fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }

@@ -1,12 +1,15 @@
-//! Purge horizons: the agreed bounds up to which owners purge expired values and the records of causal keyspaces.
+//! Computes purge horizons: cluster-wide limits up to which owners may delete expired values and the tombstones of
+//! causal keyspaces.
 //!
-//! A GC watermark shows that nothing older than a version can reach an owner. Two kinds of data need more than that:
+//! The watermark of tombstone GC guarantees that no older write can still reach an owner. That is not enough in two
+//! cases:
 //!
-//! - An expired value needs an agreed time. No owner may purge by its own clock.
-//! - A write in a causal keyspace keeps its dot when it gets a new timestamp in a later epoch. So the versions that a
-//!   tombstone supersedes can outlive the epoch of the tombstone.
+//! - Owners must agree on which values have expired, so no owner may use its own clock.
+//! - In a causal keyspace, a write may get a new timestamp in a later epoch, and keep its dot. So a tombstone can
+//!   supersede a version whose epoch is later than the tombstone's.
 //!
-//! The state machine computes a [`Horizon`] for each epoch that it closes. See `docs/design/tombstones.md`.
+//! An epoch is *closed* once all members have finished its writes and hints. Each closed epoch gets a [`Horizon`]. See
+//! `docs/design/tombstones.md`.
 
 use super::{PURGE_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
@@ -14,32 +17,35 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use serde::{Deserialize, Serialize};
 
-/// What owners may purge, in addition to tombstones, when a partition's GC watermark reaches an epoch.
+/// The limits up to which tombstone GC may delete expired values and the tombstones of causal keyspaces. Each epoch
+/// gets its own limits, which apply once a partition's GC watermark reaches that epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizon {
-    /// The wall clocks of all members have passed this Unix time, in milliseconds. It is a whole second.
+    /// A Unix time in milliseconds that the wall clocks of all members have passed, rounded down to a whole second.
     ///
-    /// The time may be earlier than that of the previous horizon. So clocks that were far ahead do no further harm
-    /// after they are corrected.
+    /// This time may decrease from one epoch to the next. Otherwise clocks that were once far ahead would keep expiring
+    /// values early, even after being corrected.
     pub expired_ms: u64,
-    /// All writes that the versions up to this epoch supersede have ended, and so have their retries.
+    /// The last epoch whose tombstones GC may delete in causal keyspaces. A version from this epoch or earlier
+    /// supersedes only writes that have finished, including all their retries.
     pub causal: Epoch,
 }
 
-/// What the state machine recorded when it closed an epoch.
+/// What tombstone GC records when it closes an epoch, which happens once all members have finished the epoch's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Closing {
-    /// The cluster's epoch at that moment.
+    /// The cluster's current epoch at the time when tombstone GC closed the older epoch.
     during: Epoch,
-    /// The latest epoch that was closed by the end of the closed epoch.
+    /// The latest epoch whose writes had all finished when the cluster left the epoch that this record describes.
     previous: Epoch,
     horizon: Horizon,
 }
 
-/// The purge horizons of the closed epochs, and the clock readings from which the next horizon is computed.
+/// The limits up to which GC may delete expired values and causal tombstones, by epoch. Also holds the members' clock
+/// readings, from which the next limits are computed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizons {
-    /// The first closed epoch that has a horizon, or zero if none has.
+    /// The first epoch that got purge limits (a [`Horizon`]), or zero if no epoch has yet.
     first: Epoch,
     /// The wall clock that each member last reported, in Unix milliseconds.
     walls: BTreeMap<NodeId, u64>,
@@ -47,13 +53,15 @@ pub struct Horizons {
 }
 
 impl State {
-    /// The purge horizon of a closed epoch. An epoch that was closed below [`PURGE_LEVEL`] has none.
+    /// The limits up to which GC may delete expired values and causal tombstones, once it has reached the epoch
+    /// `closed`. `None` if GC finished that epoch before the cluster had the feature level [`PURGE_LEVEL`].
     #[must_use]
     pub fn horizon(&self, closed: Epoch) -> Option<Horizon> {
         self.horizons.closings.get(&closed).map(|closing| closing.horizon)
     }
 
-    /// Whether an epoch was closed at [`PURGE_LEVEL`] or later, even if its purge horizon is no longer stored.
+    /// Whether purge limits (a [`Horizon`]) were computed for the epoch `closed`, even if they are no longer stored.
+    /// They are computed from the feature level [`PURGE_LEVEL`] on.
     #[must_use]
     pub fn had_horizon(&self, closed: Epoch) -> bool {
         self.horizons.first > Epoch(0) && closed >= self.horizons.first
@@ -70,11 +78,14 @@ impl State {
         self.horizons.walls.insert(node, wall_ms);
     }
 
-    /// Computes the purge horizon of the epoch that was just closed.
+    /// Computes the purge limits ([`Horizon`]) for the epoch `closed`. An epoch is *closed* once all its writes have
+    /// finished.
     ///
-    /// A version of epoch `e` supersedes only writes that began before `e` was closed. Such a write has ended when the
-    /// epoch in which it began is closed, and it may have versions in every epoch until then. So the horizon for causal
-    /// keyspaces is two closings behind.
+    /// The limit for causal keyspaces lags two closings behind, for this reason:
+    ///
+    /// 1. A version from epoch `e` supersedes only writes that began before `e` was closed.
+    /// 2. Such a write may run until its own starting epoch is closed.
+    /// 3. Until then, the write may create versions in every epoch.
     pub(super) fn add_horizon(&mut self, closed: Epoch) {
         if self.level < PURGE_LEVEL {
             return;

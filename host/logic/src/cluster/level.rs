@@ -1,8 +1,8 @@
 //! The cluster's feature level, which gates new formats during a rolling upgrade.
 //!
 //! A release may add log entries, rules or stored formats that older releases don't understand. Each such feature
-//! requires a minimum level. The epoch log raises the cluster's level only when every member supports the new level.
-//! The level never decreases.
+//! requires a minimum level. The cluster's level rises only when every member supports the new level. The level never
+//! decreases.
 
 use super::{Applied, Entry, Member, MemberState, Refusal, State};
 use crate::model::id::NodeId;
@@ -20,14 +20,15 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 pub const LEVEL: u32 = 4;
 
-/// From this feature level on, owners purge expired values and the tombstones of more keyspaces. Values of data types
-/// can then be deleted, replaced and given a lifetime.
+/// From this feature level on, tombstone GC also removes expired values, and covers more than last-write-wins
+/// keyspaces. CRDT values can then be deleted, replaced and given a TTL.
 pub const PURGE_LEVEL: u32 = 4;
 
 /// From this feature level on, the name of a dropped keyspace stays reserved until every member has applied the drop.
 pub const HELD_NAMES_LEVEL: u32 = 3;
 
-/// From this feature level on, the cluster can have users, and peers prove the cluster key by challenge and response.
+/// From this feature level on, the cluster can have users. Peers also prove that they know the shared cluster key, by
+/// challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
 /// From this feature level on, a starting node can take over another member's address. The leader first checks that the

@@ -1,7 +1,9 @@
-//! The deterministic state machine of the epoch log: members, keyspaces, plugins and the ring.
+//! The deterministic state machine behind the cluster's Raft log (the epoch log): members, keyspaces, plugins and the
+//! ring.
 //!
-//! Every node validates each entry when it applies it, whatever the proposer has checked. An entry that contradicts the
-//! state gets a [`Refusal`] and changes nothing. No result depends on a clock, a random number or a hash order.
+//! Every node validates each entry before applying it, even if the proposer has checked the entry. An entry that
+//! contradicts the state gets a [`Refusal`] and changes nothing. No result depends on a clock, a random number or a
+//! hash order.
 
 use crate::cluster::ring::{CANDIDATES_MAX, Candidate, RING_WIDTH_MAX, Ring};
 use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
@@ -71,12 +73,12 @@ pub const ADDRESS_BYTES_MAX: usize = 261;
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
 /// Number of earlier boot ids (node starts) kept per member, to recognise a delayed log entry from before a restart.
 pub const SUPERSEDED_MAX: usize = 8;
-/// Maximum number of starts that a node may report since it was last admitted to the cluster ([`BootIds::since`]).
+/// Maximum number of start attempts that a node may list when it asks to join or rejoin ([`BootIds::since`]).
 pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
-/// The cluster state that results from the applied entries of the epoch log. Readers share immutable copies of it.
+/// The cluster state that results from the applied entries of the Raft log. Readers share immutable copies of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
     /// Random id of the cluster, chosen at bootstrap. Zero before bootstrap.
@@ -107,7 +109,7 @@ pub struct State {
     pub keyspace_next: u32,
     /// Name of the resolver that the default keyspace gets when the cluster is formed. Empty before bootstrap.
     pub default_resolver: String,
-    /// Content hash of [`Self::default_resolver`].
+    /// Content hash of the resolver that the default keyspace gets when the cluster is formed.
     pub default_resolver_hash: Option<ResolverHash>,
     /// The ids of each member's previous starts (boot ids), oldest first and at most [`SUPERSEDED_MAX`].
     pub superseded: BTreeMap<NodeId, Vec<u128>>,
@@ -131,11 +133,12 @@ pub struct State {
     pub access: Access,
     /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
-    /// The bounds for purging expired values and the records of causal keyspaces ([`PURGE_LEVEL`]).
+    /// The limits up to which tombstone GC may delete expired values and the tombstones of causal keyspaces. Used
+    /// from the feature level [`PURGE_LEVEL`] on.
     pub horizons: Horizons,
 }
 
-/// One entry of the epoch log.
+/// One entry of the Raft log that replicates the cluster's configuration (the epoch log).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Entry {
     /// Creates the cluster (bootstrap).
@@ -150,9 +153,11 @@ pub enum Entry {
         resolver: String,
         resolver_hash: ResolverHash,
     },
-    /// Admits a node that joins or has restarted, records its addresses, and grants it the next incarnation.
+    /// Registers a node that joins or has restarted. Records its addresses, and assigns its next incarnation (start
+    /// number).
     ///
-    /// Idempotent: the same `boot_id` gets the same incarnation, so a proposer can retry after a timeout.
+    /// Idempotent: a repeated entry for the same start (`boot_id`) gets the same number, so a proposer can retry after
+    /// a timeout.
     Open {
         node: NodeId,
         /// Random id of the node's data directory.
@@ -164,7 +169,8 @@ pub enum Entry {
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// The ids of the node's starts, as stored in its data directory. They reveal if the directory is an old copy.
+        /// The random ids of the node's recent starts, read from its data directory. A missing id shows that the
+        /// directory is an old copy.
         boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
@@ -181,7 +187,8 @@ pub enum Entry {
     /// An operator requests a membership change.
     Change {
         request: ChangeRequest,
-        /// The epoch of the dry run that the operator saw, if any. The entry is refused if the epoch has changed since.
+        /// The epoch of the operator's dry run, if there was one. The request is refused if the epoch has changed
+        /// since.
         seen: Option<Epoch>,
     },
     /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
@@ -248,18 +255,18 @@ pub enum Entry {
     /// A member reports to tombstone GC that it has no write or hint pending up to some epoch, and never will again.
     Drained {
         node: NodeId,
-        /// The incarnation of the reporting node. A report from before a restart is refused.
+        /// The start number of the reporting node. A report from before a restart is refused.
         incarnation: Incarnation,
-        /// The watermark has an epoch and a timestamp. The member has finished all writes and hints up to that epoch.
-        /// In later epochs, the member assigns only higher timestamps.
+        /// An epoch and a timestamp. The reporting member has finished all writes and hints up to that epoch. In later
+        /// epochs, the member assigns only higher timestamps.
         watermark: Watermark,
     },
     /// An owner reports to tombstone GC that it is in sync with the other owners of these partitions. It has all their
     /// records up to the epoch `closed`.
     Confirm {
         node: NodeId,
-        /// The epoch up to which the partitions' owners are in sync. Owners already refused new writes from this epoch
-        /// when the reporting owner compared its data with theirs.
+        /// The epoch up to which the partitions' owners are in sync. The owners had stopped accepting writes from this
+        /// epoch before they compared their data.
         closed: Epoch,
         /// The number of ring and replication changes ([`State::changes`]) that had begun when the owner compared its
         /// data with the other owners. The report is refused if another change has begun since.
@@ -280,7 +287,8 @@ pub enum Entry {
         plugin: ResolverHash,
         /// Name of the keyspace.
         keyspace: String,
-        /// `true` starts the trial of the resolver, and `false` ends the trial.
+        /// `true` starts running the resolver on the keyspace's conflicts as a trial, without effect. `false` stops
+        /// that.
         on: bool,
     },
     /// Begins the transition of keyspaces to their requested N, R and W ([`State::wanted`]). The leader proposes it.
@@ -293,7 +301,7 @@ pub enum Entry {
     /// run.
     AlterPlanned {
         keyspace: Keyspace,
-        /// The epoch of the operator's dry run. The entry is refused if the epoch has changed since.
+        /// The epoch of the operator's dry run. The request is refused if the epoch has changed since.
         seen: Epoch,
     },
     // Add new variants only at the end of this enum. Propose a new entry only once the feature level allows it.
@@ -308,7 +316,8 @@ pub enum Entry {
     DropKeyspace {
         /// Name of the keyspace.
         keyspace: String,
-        /// The epoch of the dry run that the operator saw, if any. The entry is refused if the epoch has changed since.
+        /// The epoch of the operator's dry run, if there was one. The request is refused if the epoch has changed
+        /// since.
         seen: Option<Epoch>,
     },
     /// Quarantines a plugin that failed too often. The first quarantine of a plugin is temporary. Once the cluster has
@@ -340,7 +349,8 @@ pub enum Entry {
         /// The epoch of the latest keyspace drop that the member has applied.
         epoch: Epoch,
     },
-    /// Like [`Entry::Drained`], with a reading of the member's wall clock. From [`PURGE_LEVEL`] on.
+    /// A member's report to tombstone GC ([`Entry::Drained`]), extended with a reading of the member's wall clock.
+    /// Requires the feature level [`PURGE_LEVEL`].
     DrainedAt {
         node: NodeId,
         incarnation: Incarnation,
@@ -354,7 +364,7 @@ pub enum Entry {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Applied {
     Done,
-    /// The starting node was admitted to the cluster with this incarnation.
+    /// The node has joined or rejoined the cluster, and was assigned this incarnation (start number).
     Opened(Incarnation),
     /// The id of the keyspace that was created, altered or dropped.
     Keyspace(KeyspaceId),

@@ -9,7 +9,8 @@ pub const VERSION_BYTES_MAX: usize = 32;
 /// The character that separates a plugin's name from its version. Names of built-in resolvers don't contain it.
 pub(super) const AT: char = '@';
 
-/// Names appear in commands and paths, so they are 1 to [`NAME_BYTES_MAX`] of `a-z 0-9 . _ -`, with no leading dot.
+/// Checks that a name is safe in commands and paths. It must have 1 to [`NAME_BYTES_MAX`] characters from `a-z 0-9 . _
+/// -`, and no leading dot.
 pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with('.') || !name.bytes().all(allowed) {

@@ -88,9 +88,10 @@ pub struct Addresses {
 pub struct Member {
     /// Random id of the data directory, chosen at its creation. A node id never moves to another directory.
     pub directory: u128,
-    /// Random id of the latest admitted process that opened the data directory.
+    /// Random id of the node's process that most recently joined or rejoined the cluster.
     pub boot_id: u128,
-    /// The incarnation that the epoch log granted to the node's latest start; zero before the first admission.
+    /// The node's start number, which rises each time the node joins or rejoins the cluster. Zero before the first
+    /// time.
     pub incarnation: Incarnation,
     pub addresses: Addresses,
     /// Failure domain. A partition's owners are in different zones if possible. Empty: the member is its own zone.
@@ -132,14 +133,15 @@ pub struct Keyspace {
 /// Which records of a keyspace tombstone GC may purge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PurgeRule {
-    /// Last write wins: a record whose latest version is a tombstone or has expired.
+    /// In a last-write-wins keyspace, GC may purge a record whose latest version is a tombstone or has expired.
     Latest,
-    /// Causal keyspaces: a record whose versions are all deleted or have expired.
+    /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
-    /// A record that has only tombstones, if this resolver lets every later write win over a tombstone. See
-    /// [`crate::replica::purge::yields_to_later_writes`].
+    /// GC may purge a record that has only tombstones, provided that this resolver prefers every later write to a
+    /// tombstone. See [`crate::replica::purge::yields_to_later_writes`].
     IfResolverYields(ResolverHash),
-    /// No record. A resolver that merges values at write may let a tombstone decide about any later write.
+    /// GC may purge nothing. If a resolver merges values on write, a tombstone may affect the result of any later
+    /// write.
     Never,
 }
 
@@ -163,8 +165,8 @@ impl Keyspace {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether the keyspace allows a TTL on values. With a resolver other than last-write-wins, an expired value could
-    /// win a conflict against a later write. That write would then disappear too.
+    /// Whether values may have a TTL. Only last-write-wins and causal keyspaces allow that. In other keyspaces, an
+    /// expired value could win a conflict against a later write, and that write would disappear too.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
         self.is_last_write_wins() || self.causal

@@ -67,7 +67,8 @@ impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for PlainAccess<A> {
     type Variant = A::Variant;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, A::Variant), A::Error> {
-        // Read the enum variant as a number. The epoch log's format (postcard) stores a variant's index, not its name.
+        // Read the enum variant as a number, because the log's encoding (postcard) stores a variant's index, not its
+        // name.
         let (number, rest) = self.data.variant_seed(PhantomData::<u32>)?;
         if Some(number as usize) == self.signed {
             return Err(A::Error::custom("an entry can't be signed twice"));

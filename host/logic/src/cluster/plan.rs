@@ -43,7 +43,7 @@ impl State {
     /// Dry-runs membership requests, together with earlier requests that are still queued. Slow for large clusters.
     ///
     /// # Errors
-    /// The [`Refusal`] that the epoch log would return for the requests.
+    /// The [`Refusal`] that the requests would get if they were really submitted.
     pub fn plan(&self, requests: &[ChangeRequest]) -> Result<Plan, Refusal> {
         let mut then = self.clone();
         for request in requests {
@@ -57,7 +57,7 @@ impl State {
     /// new N needs a ring with more owners per partition, the result includes that ring change.
     ///
     /// # Errors
-    /// The [`Refusal`] that the epoch log would return for the definition.
+    /// The [`Refusal`] that the definition would get if it were really submitted.
     pub fn plan_keyspace(&self, keyspace: &Keyspace) -> Result<Plan, Refusal> {
         let mut then = self.clone();
         then.alter_keyspace(keyspace)?;
@@ -68,7 +68,7 @@ impl State {
         Ok(self.compare((old, before), (solved.as_ref().unwrap_or(old), keyspace.copies())))
     }
 
-    /// The ring that is in force after the running change, if any, has ended.
+    /// The target ring if a ring or replication change is running, and otherwise the current ring.
     fn latest_ring(&self) -> Result<&Ring, Refusal> {
         let ring = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))

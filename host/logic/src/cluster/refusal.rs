@@ -1,4 +1,5 @@
-//! The reasons why the epoch log refuses an entry, with error messages that tell the operator what to do.
+//! The reasons why the cluster state machine refuses a log entry, with error messages that tell the operator what to
+//! do.
 
 use crate::model::id::{Epoch, NodeId};
 use crate::port::ResolverHash;
@@ -7,7 +8,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Why an entry of the epoch log was refused. A refused entry leaves the cluster state unchanged.
+/// Why an entry of the cluster's Raft log was refused. A refused entry leaves the cluster state unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The entry does not fit the current state, for example because it is late, early or a duplicate.
@@ -18,7 +19,7 @@ pub enum Refusal {
         "node id {node} belongs to another data directory. Give this node an unused id, or start it with that directory"
     )]
     IdTaken { node: NodeId },
-    /// The process that requested admission must stop, because a newer process has opened its data directory.
+    /// The process that asked to join must stop, because a newer process has opened the same data directory.
     #[error("another process has opened the data directory of {node} since, so this process must stop")]
     Superseded { node: NodeId },
     /// The node left the cluster.

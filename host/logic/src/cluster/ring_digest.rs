@@ -13,8 +13,8 @@ impl State {
     /// Hashes the current and the next ring, and N, R and W of all keyspaces. This reads both rings completely, so call
     /// it once per epoch and never per request.
     ///
-    /// The hash omits which moving partitions are already read from their new owners. That changes within an epoch, and
-    /// at different times on different nodes.
+    /// The hash ignores whether reads of a moving partition have switched to its new owners. That switch happens within
+    /// an epoch, and at different times on different nodes.
     #[must_use]
     pub fn ring_digest(&self) -> RingDigest {
         let next = self.change.as_ref().map(|change| &change.next);

@@ -24,7 +24,7 @@ const BYTES_MAX: usize = 256 << 10;
 pub enum AccessChange {
     /// The first change of a cluster that starts with users: adds the user [`ADMIN`], and enforces rights.
     Initialize,
-    /// Turns access control on or off, or puts it in trial mode.
+    /// Turns access control on or off, or selects trial mode, which records violations but refuses no request.
     Mode(Mode),
     AddUser(UserChange),
     AlterUser(UserChange),
@@ -42,7 +42,7 @@ pub enum AccessChange {
     RemoveToken(u64),
     /// Revokes all certificates of the public key with this id.
     RevokeKey(u128),
-    /// Undoes [`Self::RevokeKey`].
+    /// Ends the revocation of all certificates of the public key with this id.
     RestoreKey(u128),
 }
 

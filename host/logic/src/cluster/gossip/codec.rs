@@ -10,8 +10,8 @@ use foca::{Header, Member, Message, State};
 
 /// The identity of a member in the SWIM library (foca).
 ///
-/// A live node that gossip has declared down needs a new identity to rejoin. The node cannot raise its own incarnation,
-/// because only the epoch log grants incarnations. So it increments a separate rejoin counter, `renewal`.
+/// A live node that gossip has declared down needs a new identity to rejoin. The node cannot raise its `incarnation`
+/// (start number), because the cluster assigns that number through Raft. So the node increments `renewal` instead.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -24,7 +24,7 @@ pub(super) struct Identity {
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
-    /// The identity of a member that is known only from the epoch log, and not yet from gossip.
+    /// The initial gossip identity of a member, for use until a gossip message reports the member's actual identity.
     pub(super) const fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self { node, incarnation, renewal: 0 }
     }

@@ -561,7 +561,7 @@ proptest! {
         // The authenticated sender is not a member.
         let dropped = target.datagram(now, NodeId(node), Incarnation(incarnation), &data, &mut out);
         prop_assert_eq!(dropped, Err(Dropped::Stranger));
-        // The authenticated sender is a member, but the header names a non-member.
+        // A member signs the datagram, but the datagram's header names a non-member as the sender.
         let id = Identity { node: NodeId(node), incarnation: Incarnation(incarnation), renewal };
         let mut datagram = Datagram::read(&data).unwrap();
         datagram.header.src = id;

@@ -11,8 +11,8 @@ use core::cmp::Reverse;
 /// Marks a position in a partition's owner list (a slot) that has no owner yet.
 pub(super) const OPEN: u32 = u32::MAX;
 
-/// Limits the work of rebalancing one ring to a few seconds. It counts the checks of whether a node can take a
-/// partition. At the limit, the ring is assigned from scratch instead, which is valid but moves more data.
+/// Maximum number of times that one rebalancing checks whether a node can take a partition. This keeps rebalancing to a
+/// few seconds. At the limit, the ring is computed from scratch instead, which is valid but moves more data.
 const PATH_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.
@@ -25,8 +25,8 @@ pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftov
 
 /// Assigns all partitions from scratch.
 ///
-/// The greedy choice never gets stuck, because of this invariant: enough partitions remain to fill the quota of each
-/// zone and node. To keep the invariant, a zone or node that needs all remaining partitions is chosen first.
+/// The greedy choice never gets stuck: enough unassigned partitions always remain to give each zone and node its fair
+/// share. To keep that true, a zone or node that needs all remaining partitions is chosen first.
 fn assign_fresh(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
@@ -250,9 +250,10 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Assigns the partition copies that have no owner to nodes that own too few. The first of two passes also balances
-    /// the positions in the owner lists. For example, a missing second owner is replaced by a node that is the second
-    /// owner of too few partitions.
+    /// Fills the vacancies in the partitions' owner lists with nodes that own too few partitions.
+    ///
+    /// The first of two passes also balances the list positions. For example, it fills a vacant second place only with
+    /// a node that is second in too few lists.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -275,8 +276,8 @@ impl<'a> Rebalance<'a> {
                 continue;
             }
             let mut slots = self.held[node as usize].clone();
-            // A node that owns too few partitions may still store partitions that it once owned. Give those partitions
-            // away first, because they may need no data transfer.
+            // An underloaded node may still store data of partitions that it once owned. Move those partitions first,
+            // because returning them to that node may need no data transfer.
             let is_new = |slot: u32| {
                 let partition = slot as usize / width;
                 !self.under.iter().any(|&under| self.leftovers.contains(&(partition, under)))
@@ -354,7 +355,7 @@ impl<'a> Rebalance<'a> {
     /// Moves more partitions along a chain of nodes (an augmenting path) that a search has already found. A new search
     /// for each partition would be too slow when thousands of partitions move.
     ///
-    /// The chain still needs the fewest data transfers, because using it never reduces the transfers of another chain.
+    /// Reusing the chain is still optimal, because these moves never make another chain cheaper in data transfers.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -386,9 +387,9 @@ impl<'a> Rebalance<'a> {
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// One step of the search for the chain of partition moves with the fewest data transfers. Tries each node as the
-    /// new owner of the partition copy `slot`. If that gives a cheaper chain to the node than any found so far, queues
-    /// the node for a later step.
+    /// One step of the search for the cheapest chain of partition moves, measured in data transfers. Tries each node as
+    /// the new owner of one partition copy (`slot`). A node is queued for a later step if this is the cheapest way to
+    /// reach it so far.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -411,8 +412,8 @@ impl<'a> Rebalance<'a> {
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the chain of partition moves that ends at `node` already moves the same partition as the copy `slot`. A
-    /// chain may move each partition only once.
+    /// Whether the chain of partition moves that ends at `node` already moves the partition of `slot`. A slot is one
+    /// entry of a partition's owner list. A chain may move each partition only once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {

@@ -39,7 +39,7 @@ pub(super) struct Spread {
     pub(super) low: Vec<u8>,
     /// The maximum number of owners in each zone. One if there are at least as many zones as owners.
     pub(super) high: Vec<u8>,
-    /// The number of owners per partition, minus the sum of the minimum numbers of owners of all zones.
+    /// The number of a partition's owners that remain to be placed once every zone has its minimum number.
     pub(super) extra: usize,
 }
 
@@ -270,11 +270,10 @@ pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
     xxh3_64_with_seed(&thing.to_le_bytes(), partition as u64)
 }
 
-/// Returns the priority of a zone or node for receiving the next partition. The priority grows with the fraction of its
-/// partitions that it has yet to receive, and is zero once it has them all.
+/// Returns the priority of a zone or node for receiving the next partition.
 ///
-/// `share` is the number of partitions that it should own, and `left` is the number still missing. The pseudo-random
-/// `noise` breaks near ties.
+/// `share` is the number of partitions that the zone or node should own, and `left` is the number still missing. The
+/// priority grows with `left / share`, and is zero if `left` is zero. The pseudo-random `noise` breaks near ties.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }
