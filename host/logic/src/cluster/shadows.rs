@@ -1,8 +1,8 @@
-//! Shadow resolvers: plugins on trial that get the conflicts of a keyspace's resolver but decide nothing
-//! ([`crate::replica::shadow`]).
+//! Resolver trials (shadow resolvers), which test a candidate plugin on a keyspace's real conflicts. The candidate's
+//! results are never applied. [`crate::replica::shadow`] runs the candidate.
 //!
 //! A trial ends when the candidate becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or
-//! when the plugin is removed.
+//! when the candidate is removed.
 
 use super::{Applied, Keyspace, Quarantine, Refusal, State};
 use crate::model::id::KeyspaceId;
@@ -17,26 +17,26 @@ use alloc::vec::Vec;
 pub struct Shadow {
     /// The resolver that decides the keyspace's conflicts.
     pub active: ResolverHash,
-    /// The plugin on trial.
+    /// The plugin that is being tested as a resolver. Its results are not applied.
     pub candidate: ResolverHash,
-    /// Whether the resolver trial is running. It pauses while the active resolver or the plugin on trial is
-    /// quarantined.
+    /// Whether the candidate resolver is being tested now. The test pauses while the candidate or the active resolver
+    /// is quarantined.
     pub runs: bool,
 }
 
 impl Shadow {
-    /// Whether two resolver trials have the same active resolver and the same plugin on trial.
+    /// Whether both trials test the same candidate plugin against the same active resolver.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (self.active, self.candidate) == (other.active, other.candidate)
     }
 }
 
-/// The resolver plugins that are on trial, by keyspace.
+/// For each keyspace, the plugin that is being tested as a candidate resolver.
 pub type Shadows = BTreeMap<KeyspaceId, Shadow>;
 
 impl State {
-    /// Lists the resolver plugins that are on trial, by keyspace.
+    /// Lists the plugins that are being tested as candidate resolvers, by keyspace.
     #[must_use]
     pub fn shadowed(&self) -> Shadows {
         let free = |hash: &ResolverHash| self.plugins.get(hash).is_none_or(|plugin| plugin.quarantine.is_none());
@@ -48,7 +48,7 @@ impl State {
         self.shadows.iter().filter_map(of).collect()
     }
 
-    /// The names of the keyspaces in which a plugin is on trial as a resolver.
+    /// The names of the keyspaces that are testing `plugin` as a candidate resolver.
     #[must_use]
     pub fn plugin_shadows(&self, plugin: ResolverHash) -> Vec<String> {
         let shadows = self.shadows.iter().filter(|(_, candidate)| **candidate == plugin);
@@ -83,7 +83,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    /// Ends a keyspace's resolver trial if the plugin on trial is incompatible with the keyspace's new resolver.
+    /// Stops testing a keyspace's candidate resolver if the candidate is incompatible with the keyspace's new resolver.
     pub(super) fn fit_shadow(&mut self, id: KeyspaceId) {
         let (Some(hash), Some(keyspace)) = (self.shadows.get(&id), self.keyspaces.get(&id)) else { return };
         let fits = self.plugins.get(hash).is_some_and(|p| check_shadow((*hash, "", p.role), keyspace).is_ok());
@@ -93,7 +93,7 @@ impl State {
     }
 }
 
-/// Checks that a plugin can run on trial beside the keyspace's resolver. The error explains why it can't.
+/// Checks that a plugin can be tested as a candidate resolver of the keyspace. The error explains why it can't.
 fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Keyspace) -> Result<(), String> {
     let Keyspace { name, resolver, .. } = keyspace;
     if keyspace.resolver_hash == hash {

@@ -1,4 +1,4 @@
-//! Selects the Raft voters of the epoch log.
+//! Selects the members that vote in the cluster's Raft group.
 //!
 //! The selection is a pure function of the state and of which members respond, so every leader aims for the same
 //! voters.

@@ -58,8 +58,10 @@ impl Owner {
     }
 
     /// Returns what read repair must send to this owner: the versions that it lacks from the record `merged`, and the
-    /// dots (ids) of superseded versions. An owner that only has extra versions gets all of `merged`, so that its
-    /// resolver runs again.
+    /// dots (ids) of superseded versions.
+    ///
+    /// An owner may lack no version, but still store versions that lost a conflict. Such an owner gets all versions of
+    /// `merged`, which makes it resolve the conflict again.
     ///
     /// The superseded dots make the owner delete old versions. But each new version travels in its own message, which
     /// can be lost. The owner could then delete a version whose replacement never arrives. So the dots are omitted if
@@ -202,7 +204,7 @@ impl ReadOp {
         Self { timestamp_min, ..self }
     }
 
-    /// The read must not return a version with a timestamp below this one. The client's session token sets the limit.
+    /// The lowest timestamp that the read may return. The client's session token sets this limit.
     #[must_use]
     pub const fn timestamp_min(&self) -> Hlc {
         self.timestamp_min
@@ -384,13 +386,15 @@ impl ReadOp {
         let merged = replica::merge(resolve, self.policy, self.records().cloned());
         let context = self.policy.causal.then(|| merged.context());
         let visible = |v: &Version| if self.includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        // A data type gets all versions, because tombstones and expired states decide which of the others are alive.
+        // Keep all versions in a CRDT keyspace. Tombstones and expired versions determine which CRDT states are still
+        // alive.
         let versions = merged.into_versions().into_iter().filter(|v| self.policy.typed() || visible(v)).collect();
         Answer::Found { versions, context, latest: self.latest() }
     }
 
     /// Returns a read repair for each owner whose record differs from the merge of all returned records. An owner is
-    /// repaired once per merged record. Tombstones and expired versions are repaired too, because only reads hide them.
+    /// repaired once per merged record. Repairs include tombstones and expired versions: clients don't see them, but
+    /// owners store them.
     pub fn repairs(&mut self, resolve: &dyn Resolve) -> Vec<Repair> {
         let mut digests = self.owners.iter().filter_map(Owner::reported_digest);
         let first = digests.next();

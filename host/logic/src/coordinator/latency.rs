@@ -31,7 +31,7 @@ fn bucket(us: u64) -> usize {
     (4 * (high - 2) + (us >> (high - 2)) as usize - 4).min(BUCKETS - 1)
 }
 
-/// The exclusive upper bound of a bucket, in microseconds.
+/// The exclusive upper bound of the latencies in a histogram bucket, in microseconds.
 fn end(bucket: usize) -> u64 {
     (5 + bucket as u64 % 4) << (bucket / 4)
 }

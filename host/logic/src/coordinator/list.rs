@@ -305,8 +305,8 @@ impl ListOp {
         }
     }
 
-    /// Hedges a slow read by querying one more owner. A watch's read does not hedge until the owner that it follows has
-    /// answered.
+    /// Hedges a slow read by querying one more owner. A read for a watch hedges only after the owner that supplies the
+    /// watch's changes has answered.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }

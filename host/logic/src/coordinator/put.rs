@@ -41,7 +41,7 @@ const MERGES_MAX: u8 = 8;
 struct Fallback {
     node: NodeId,
     zone: u8,
-    /// The index of the owner that this node substitutes for. `None`: the coordinator has not used this node.
+    /// The index of the owner for which this fallback node substitutes. `None`: the fallback node is unused.
     slot: Option<usize>,
     /// Whether the node stored the hint. `None`: it has not answered.
     answer: Option<bool>,
@@ -124,7 +124,8 @@ pub struct WriteOp {
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// Whether the client sent an operation of a data type, and so expects the data type's reply.
     pub is_operation: bool,
-    /// The coordinator's epoch when the request began. For a data type, that was before its quorum read.
+    /// The coordinator's epoch when the request began. A CRDT operation begins before its quorum read, not at its
+    /// write.
     pub began: Epoch,
     /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
     pub owners: Vec<NodeId>,
@@ -449,7 +450,7 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // With enough acknowledgements, retries must keep the write's timestamp. Causal keyspaces skip this step,
+        // With enough acknowledgements, retries must keep the write's timestamp. Causal keyspaces have no such rule,
         // because they order versions by causal context.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;

@@ -89,7 +89,7 @@ impl Tally {
         Self { owner_sets: joint, needed, ..self }
     }
 
-    /// Sets the zone requirement.
+    /// Requires the acknowledgements to come from the number of distinct zones that `spread` specifies.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         Self { spread, ..self }

@@ -37,7 +37,8 @@ pub struct WriteIdentity {
 }
 
 impl WriteIdentity {
-    /// Copies the fields of `version` that a retry of the write must reuse. The timestamp is not marked as final.
+    /// Copies the fields of `version` that a retry of the write must reuse. A retry may still raise the copied
+    /// timestamp.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
@@ -127,8 +128,8 @@ impl RetryCache {
         }
     }
 
-    /// Whether the cache shows that a data type operation was applied. The proof is a cached success or an allocated
-    /// dot.
+    /// Whether this cache proves that the CRDT operation with id `request` was applied. The proof is either a
+    /// successful reply, or a dot that was allocated for the operation.
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
@@ -158,8 +159,8 @@ impl RetryCache {
     }
 }
 
-/// Records the owner and incarnation to which this node forwarded each data type operation. A retry must not go to
-/// another owner, which would apply the operation twice. The oldest ids are evicted first.
+/// Records the owner to which this node forwarded each CRDT operation, and that owner's boot number (incarnation). A
+/// retry must not go to another owner, which would apply the operation twice. The oldest entries are evicted first.
 #[derive(Debug)]
 pub struct ForwardedOps {
     max: usize,
@@ -174,7 +175,7 @@ impl ForwardedOps {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// The owner and incarnation to which the request was forwarded.
+    /// The owner to which the request was forwarded, and that owner's boot number (incarnation) at the time.
     #[must_use]
     pub fn owner_of(&self, request: RequestId) -> Option<(NodeId, Incarnation)> {
         self.known.get(&request).copied()

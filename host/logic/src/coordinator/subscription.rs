@@ -1,8 +1,11 @@
 //! The state of one client's watch on the node that the client is connected to.
 //!
-//! A watch has one [`Poll`] for each of its partitions. A partition either waits at its owner for a change, or has
-//! changes to read. This module chooses the partition to read next, and decides when the client gets a resume token.
-//! The caller sends the polls, and reads only while the client takes notices, so a slow client costs bounded memory.
+//! A watch has one request for changes ([`Poll`]) for each of its partitions. That request either waits at an owner
+//! until a change occurs, or reads pending changes. This module chooses the partition to read next, and decides when
+//! the client gets a resume token.
+//!
+//! The caller sends the requests. It reads changes only while the client accepts messages, so a slow client costs
+//! bounded memory.
 
 use crate::model::id::PartitionId;
 use crate::model::time::MonoUs;
@@ -53,7 +56,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Starts a watch, or resumes one with the cursors of a token. Every partition begins with a read.
+    /// Starts a watch, or resumes one from a resume token. The first request for each partition reads changes at once,
+    /// instead of waiting for a new one.
     #[must_use]
     pub fn new(mut polls: Vec<Poll>, now_us: MonoUs) -> Self {
         polls.iter_mut().for_each(|poll| poll.waits = false);
@@ -72,24 +76,24 @@ impl Subscription {
         self.reads
     }
 
-    /// Whether [`Self::next_read`] would return a poll.
+    /// Whether the watch has a partition with unread changes, and is below its limit of concurrent reads.
     #[must_use]
     pub fn can_read(&self) -> bool {
         self.reads < READS_MAX && !self.due.is_empty()
     }
 
-    /// Picks the next partition whose changes are to be read, and returns the index of its poll. The caller must send
-    /// that poll, and pass the answer to [`Self::answered`].
+    /// Picks the next partition with unread changes, and returns its index in [`Self::polls`]. The caller must send the
+    /// request at that index, and pass the answer to [`Self::answered`].
     pub fn next_read(&mut self) -> Option<usize> {
         let index = self.due.pop_front_if(|_| self.reads < READS_MAX)?;
         self.reads += 1;
         Some(index)
     }
 
-    /// Handles the answer to a poll, and returns the message for the client, if there is one.
+    /// Handles an owner's answer to a request for a partition's changes. Returns the message for the client, if any.
     ///
-    /// If the partition's new poll [waits](Poll::waits), the caller must send it at once. Otherwise
-    /// [`Self::next_read`] returns it later.
+    /// If the partition's next request is a long poll ([`Poll::waits`]), the caller must send it at once. Otherwise
+    /// [`Self::next_read`] picks the partition later.
     pub fn answered(&mut self, now_us: MonoUs, index: usize, polled: Polled) -> Option<Notice> {
         let Polled { changes, cursor, reset, more, .. } = polled;
         let poll = &mut self.polls[index];
@@ -154,7 +158,8 @@ mod tests {
         Subscription::new((0..partitions).map(poll).collect(), 0)
     }
 
-    /// Builds `owner`'s answer to a poll. The answer has `changes` changed keys, and reports that no more are waiting.
+    /// Builds `owner`'s answer to a watch's request for changes. The answer has `changes` changed keys, and reports
+    /// that no more are waiting.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };

@@ -163,8 +163,8 @@ pub trait Digests: Send + Sync {
 /// Gives access to a [`DigestTable`], usually behind a lock. A blanket implementation provides the trait [`Digests`]
 /// for every type that implements this trait.
 pub trait HoldsDigests: Send + Sync {
-    /// Calls `work` with exclusive access to the digest table. `work` must not access the disk, because it may hold a
-    /// lock.
+    /// Calls `work` with exclusive access to the digest table. `work` may run under a lock, so it must not access the
+    /// disk.
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T;
 }
 
@@ -233,7 +233,7 @@ pub fn contribution(key: u64, row: &Row) -> u128 {
     xxh3_128_with_seed(&bytes, key)
 }
 
-/// Hashes an engine key for [`contribution`].
+/// Hashes a record's storage key. The hash is an input to the anti-entropy digests: see [`contribution`].
 #[must_use]
 pub fn key_hash(engine_key: &[u8]) -> u64 {
     xxh3_64(engine_key)

@@ -10,9 +10,9 @@
 //! So the first counter of a key after a boot, or after a data loss, is this node's clock. The clock advances at least
 //! as fast as the counters, so it is above all earlier dots. Each such gap adds one span to the context.
 //!
-//! A purge also removes the latest dots of a key, and a client's old context may then bring earlier dots back. So a
-//! counter that is below a purged one continues at the clock too. The skipped counters belong to no living version. The
-//! write supersedes them, so the context gets no gap.
+//! Purging a record also removes the latest dots of its key. A client's old context may then bring earlier dots back
+//! into the record. So if a record's highest counter is below any purged counter, the next counter is the clock too. No
+//! live version uses the counters that this jump skips. The write supersedes them, so the context gets no gap.
 
 use crate::model::context::Context;
 use crate::model::id::Incarnation;
@@ -79,7 +79,8 @@ impl DotAllocator {
     ///
     /// A CRDT requires that an actor's state contains all earlier updates of that actor. A data loss may break this
     /// rule, so the node then needs a new actor id. The new id is the node's clock at the first dot allocation after
-    /// the loss. That value is far above every incarnation, so the ids can't collide.
+    /// the loss. The usual id is the node's boot number (`incarnation`). Clock values are far larger, so the ids can't
+    /// collide.
     #[must_use]
     pub fn actor(&self, incarnation: Incarnation) -> Incarnation {
         match self.trusted_from.load(Ordering::Acquire) {

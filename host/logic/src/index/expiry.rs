@@ -5,8 +5,8 @@
 //! ```
 //!
 //! Entries are stored in [`Table::Digests`](crate::port::Table::Digests). The batch that writes a record also replaces
-//! its entry, so a value that is renewed often has only one. An earlier release does not maintain the index, so a reader
-//! of the index must check the record.
+//! the record's entry, so renewing a value adds no further entry. Earlier releases do not maintain the index, so a
+//! reader of the index must check the record.
 
 use crate::model::id::PartitionId;
 use alloc::vec::Vec;

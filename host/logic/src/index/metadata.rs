@@ -64,7 +64,8 @@ pub struct RecordMeta {
     pub expires_s: u32,
 }
 
-/// The Unix time in seconds at which all values of a record that have a lifetime have expired. Zero if no value has one.
+/// The latest expiry time among the record's values, in Unix seconds. Values without a TTL are ignored. Zero if no
+/// value has a TTL.
 #[must_use]
 pub fn expires_s(record: &Record) -> u32 {
     let latest_ms = lineage::alive(record.versions(), 0).map(|version| version.expires_ms).max().unwrap_or(0);

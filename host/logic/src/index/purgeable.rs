@@ -31,7 +31,7 @@ impl PurgeEntries {
         Self { deleted, expires_s: expires_s(record) }
     }
 
-    /// The keys of the entries, for the record with this engine key.
+    /// The keys of a record's entries in the tombstone index and the expiry index.
     pub fn keys(self, engine_key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let partition = Place::of_engine_key(engine_key).map(|place| place.partition);
         let deleted = partition.zip(self.deleted).map(|(p, epoch)| tombstones::entry_key(p, epoch, engine_key));
@@ -39,12 +39,12 @@ impl PurgeEntries {
         deleted.into_iter().chain(expires.map(|p| expiry::entry_key(p, self.expires_s, engine_key)))
     }
 
-    /// The changes that add the entries. They belong in the batch that writes the record.
+    /// The store changes that add a record's index entries. They belong in the batch that writes the record.
     pub fn puts(self, engine_key: &[u8]) -> impl Iterator<Item = Change> + use<> {
         self.keys(engine_key).map(|key| Change::Put { table: Table::Digests, key, value: Bytes::new() })
     }
 
-    /// The changes that remove the entries.
+    /// The store changes that remove a record's index entries.
     pub fn deletes(self, engine_key: &[u8]) -> impl Iterator<Item = Change> + use<> {
         self.keys(engine_key).map(|key| Change::Delete { table: Table::Digests, key })
     }

@@ -76,7 +76,7 @@ impl Receipt {
         Change::Put { table: Table::Digests, key: id.engine_key(), value: value.into() }
     }
 
-    /// Decodes a stored receipt. Returns `None` if the bytes are not a receipt.
+    /// Decodes a receipt: the stored proof that this replica applied an operation. Returns `None` for any other bytes.
     #[must_use]
     pub fn decode(mut key: &[u8], value: &[u8]) -> Option<Self> {
         if key.len() != 9 || key.get_u8() != RECEIPTS {
@@ -99,20 +99,21 @@ pub fn find(store: &dyn Store, id: ReceiptId) -> Result<Option<Receipt>, StoreEr
     Ok(store.get(Table::Digests, &key)?.and_then(|value| Receipt::decode(&key, &value)))
 }
 
-/// Returns the store changes that add these deduplication receipts, and that remove some expired receipts.
+/// Returns the store changes that add `receipts`, the proofs that operations were applied. The changes also remove some
+/// expired receipts.
 #[must_use]
 pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
     let mut changes = Vec::new();
-    // A read error is harmless, because a later scan removes the expired receipts.
+    // Ignore a read error. Expired receipts then merely stay on disk until a later scan removes them.
     let _ = expire(store, &first.id.engine_key(), SCAN_FACTOR * (receipts.len() + 1), now_ms, &mut changes);
     changes.extend(receipts.iter().map(Receipt::change));
     changes
 }
 
-/// Checks up to `count` receipts from the key `from` on, and appends the changes that remove the expired ones. Returns
-/// the key of the last checked receipt if more may follow.
+/// Scans up to `count` receipts (proofs of applied operations), starting at the key `from`. Appends a deletion to
+/// `changes` for each expired receipt. Returns the last scanned key if more receipts may follow.
 ///
 /// # Errors
 /// When the store can't read.

@@ -9,16 +9,16 @@ use crate::model::id::{Dot, Incarnation, NodeId};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
-/// Maximum number of spans in a context. Owners reject writes that would exceed it. A key needs one span for each
-/// incarnation of each node that coordinated its writes, and one for each gap.
+/// Maximum number of spans (ranges of consecutive dots) in a causal context. Owners reject writes that would exceed it.
+/// A key needs one span for each boot of each node that coordinated its writes, and one for each gap.
 pub const SPANS_MAX: usize = 4_096;
 
-/// An inclusive range of the counters of one actor (a node in one incarnation).
+/// An inclusive range of dot counters of one actor. An actor is one boot of one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
     /// The node that coordinated the writes whose dots are in this span.
     pub node: NodeId,
-    /// The incarnation that `node` had when it allocated these dots.
+    /// Identifies the boot of `node` during which these dots were allocated.
     pub incarnation: Incarnation,
     pub first: u64,
     pub last: u64,

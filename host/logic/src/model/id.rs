@@ -45,20 +45,22 @@ id!(
     Epoch(u64), "e"
 );
 id!(
-    /// The number that the epoch log grants to a node at each start. Zero: not granted yet.
+    /// A node's boot number. The cluster grants a new one through Raft at each start of the node. Zero: not granted
+    /// yet.
     Incarnation(u64), "i"
 );
 
-/// The unique id of one write, as in dotted version vectors: the coordinator, its incarnation and a counter.
+/// The unique id of one write, as in dotted version vectors: the coordinator, its boot number (incarnation) and a
+/// counter.
 ///
-/// A node that lost its disk gets a new incarnation before it may write, so a dot is never used twice.
+/// A node that lost its disk gets a new boot number before it may write, so a dot is never used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Dot {
     /// The coordinator of the write.
     pub node: NodeId,
-    /// The coordinator's incarnation at the time of the write.
+    /// The coordinator's boot number at the time of the write.
     pub incarnation: Incarnation,
-    /// Distinguishes the writes that one incarnation of a node coordinates. It is at least 1.
+    /// Distinguishes the writes that a node coordinates during one boot. The counter is at least 1.
     pub counter: u64,
 }
 

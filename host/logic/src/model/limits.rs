@@ -86,12 +86,12 @@ pub struct Limits {
     /// Maximum number of entries in this node's list of missed writes that anti-entropy must repair. If the list
     /// overflows, all partitions are repaired.
     pub needs_sync_max: usize,
-    /// Delay before this node retries a failed step of a move, or an unconfirmed proposal for the epoch log, in
+    /// Delay before this node retries a failed step of a partition move, or an unconfirmed Raft proposal, in
     /// milliseconds.
     pub move_retry_ms: u64,
     /// How long this node keeps a partition's data after handing it over, in milliseconds, unless the disk runs low on
-    /// space. If the change is reverted, only newer writes are copied back. Up to 25% of jitter is added, so that not
-    /// all nodes delete at once.
+    /// space. If the node regains the partition in that time, only newer writes are copied back. Up to 25% of jitter is
+    /// added, so that not all nodes delete at once.
     pub move_keep_ms: u64,
     /// Duration of the first quarantine of a plugin that failed too often, in milliseconds.
     pub plugin_pause_ms: u64,

@@ -13,10 +13,11 @@ use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The cutoff that is in force at `wall_ms`: the latest cutoff of `versions`, raised above all values that have expired.
+/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before the cutoff are dead. The result is the
+/// latest cutoff in `versions`, raised so that expired values are dead too.
 ///
-/// A state that was born after an older value had expired starts a new value. The new value does not keep the older one
-/// alive. An owner stores both if other owners purged the older value first.
+/// A state that was created after an older value had expired starts a new value. The new value does not keep the older
+/// value alive. An owner can store both values if other owners purged the older value first.
 #[must_use]
 pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
     let mut cutoff = versions.iter().map(|version| version.lineage.cutoff).max().unwrap_or_default();
@@ -36,15 +37,14 @@ pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
     cutoff
 }
 
-/// The states that a cutoff leaves alive. Tombstones are not states.
+/// The CRDT states in `versions` that were created at or after `cutoff`. Tombstones are skipped.
 pub fn born_since(versions: &[Version], cutoff: Hlc) -> impl Iterator<Item = &Version> + Clone {
     versions.iter().filter(move |version| !version.is_tombstone() && version.lineage.born >= cutoff)
 }
 
-/// The states that make up the key's value at `wall_ms`.
+/// The CRDT states that make up the key's value at `wall_ms`, without deleted or expired values.
 ///
-/// Versions outside keyspaces with a data type have no lineage. For those, the result is empty exactly if each version
-/// is a tombstone or has expired.
+/// In a keyspace without a CRDT, the result is empty exactly if each version is a tombstone or has expired.
 pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Version> + Clone {
     born_since(versions, cutoff(versions, wall_ms))
 }
@@ -52,15 +52,15 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
 /// When the value that consists of these sibling states expires, in Unix milliseconds. Zero means never.
 pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     let latest = states.map(|state| state.expires_ms.wrapping_sub(1)).max();
-    // Subtracting one makes "never" the greatest value.
+    // An expiry of zero means "never". The wrapping subtraction above made zero the maximum; adding one undoes that.
     latest.map_or(0, |latest| latest.wrapping_add(1))
 }
 
 impl Lineage {
-    /// The actor id under which a node with the actor id `base` updates states of this lineage.
+    /// Derives the actor id for updates of a CRDT value from the node's own actor id, `base`.
     ///
-    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A value that starts empty again
-    /// breaks this rule, so each lineage has actors of its own.
+    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A value that restarts empty
+    /// would break this rule. So the id also depends on when the value was created and last deleted.
     #[must_use]
     pub fn actor(self, base: Incarnation) -> Incarnation {
         if self == Self::NONE {

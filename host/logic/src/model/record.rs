@@ -34,7 +34,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const FORMAT: u8 = 1;
 /// The format byte of a record with superseded dots.
 pub const FORMAT_CAUSAL: u8 = 2;
-/// The format byte of a record in which a version has a [`Lineage`].
+/// The format byte of a record in which a version stores when its CRDT value was created or deleted ([`Lineage`]).
 pub const FORMAT_LINEAGE: u8 = 3;
 
 const FORMATS: [u8; 3] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE];
@@ -132,7 +132,7 @@ impl Record {
         self.versions.is_empty() && self.superseded.is_empty()
     }
 
-    /// Whether every version is a tombstone, was deleted by a cutoff, or has expired at `wall_ms`.
+    /// Whether the key has no value at `wall_ms`: every version is a tombstone, a deleted CRDT state, or expired.
     #[must_use]
     pub fn is_absent(&self, wall_ms: u64) -> bool {
         lineage::alive(&self.versions, wall_ms).next().is_none()
@@ -247,8 +247,8 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_CAUSAL | FORMAT_LINEAGE => body(format),
-            // The format byte is unknown. If the remaining bytes decode in a known format, report corruption instead of
-            // a newer format.
+            // An unknown format byte usually means a newer release. But if the remaining bytes decode in a known
+            // format, report the format byte as corrupt.
             _ if FORMATS.into_iter().any(|known| body(known).is_ok()) => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),
@@ -489,7 +489,7 @@ mod tests {
         assert_eq!(Record::decode(&Bytes::from_static(V2)), Ok(record));
     }
 
-    /// A record written by the first release that deleted values of data types.
+    /// A record in format 3, the first format that supports deleting CRDT values.
     const V3: &[u8] = include_bytes!("../../fixtures/record_v3.bin");
 
     #[test]

@@ -21,16 +21,18 @@ pub struct Version {
     pub digest: u64,
     /// The stored value, or `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// Zero except in keyspaces with a data type.
+    /// When the key's CRDT value was created and last deleted. Zero in keyspaces without a CRDT.
     pub lineage: Lineage,
 }
 
-/// Relates a state of a data type to the deletes of its key. [`crate::model::lineage`] has the rules.
+/// The timestamps that decide whether a CRDT state survives the deletes of its key. [`crate::model::lineage`] has the
+/// rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lineage {
-    /// When the oldest part of this state was created from an empty value. Zero if a release without deletes created it.
+    /// When this CRDT state was created from an empty value. A merged state has the earliest such time. Zero if the
+    /// state comes from a release that could not delete CRDT values.
     pub born: Hlc,
-    /// All states of the key that were born before this timestamp are deleted.
+    /// All CRDT states of the key that were created before this timestamp count as deleted.
     pub cutoff: Hlc,
 }
 
@@ -43,7 +45,8 @@ impl Lineage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timestamp {
     pub written: Hlc,
-    /// The coordinator of the write. As the second tie-breaker, the higher node id wins.
+    /// The coordinator of the write. The second tie-breaker between writes with equal timestamps: the higher node id
+    /// wins.
     pub node: NodeId,
     /// The first tie-breaker between two writes with equal timestamps: a delete wins over a put.
     pub tombstone: bool,

@@ -171,7 +171,7 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // The ring change also ends if node 3 is declared dead instead of confirming the change.
+    // The ring change waits for node 3's confirmation. Declaring node 3 dead ends that wait too.
     alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);
@@ -326,16 +326,16 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     let is_refused = |state: &State, entry: &Entry| {
         assert_eq!(state.clone().apply(entry), Err(Refusal::RolledBack { node: NodeId(1) }), "{entry:?}");
     };
-    // Node 1 starts five times, with boot ids 12 to 16. The cluster never admits the starts 13 and 14. The cluster
-    // admits start 15, but the node restarts before it records that admission.
+    // Node 1 starts five times, with boot ids 12 to 16. The cluster never accepts boots 13 and 14. The cluster accepts
+    // boot 15, but the node restarts before it has stored that fact.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
     // The cluster refuses a start from any older copy of the data directory, because the copy lacks the latest boot id,
     // 16.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // The node reports to tombstone GC that its writes up to epoch 30 have ended. Other nodes may then purge
-    // tombstones. An older copy of the node's data directory may lack those tombstones.
+    // The node reports to tombstone GC that its writes up to epoch 30 have ended, so other nodes may purge tombstones.
+    // From then on, the cluster refuses an older copy of the node's data directory, which may lack those tombstones.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -200,8 +200,7 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // A running change that lowers R can't be cancelled. Reads of the partitions that have completed the change already
-    // use the lower R.
+    // Once the cluster has begun to lower R, it can't cancel. Some partitions may already be read with the lower R.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);
@@ -358,7 +357,8 @@ fn the_plan_for_another_n_matches_the_change() {
     begin_copies(&mut state);
     assert_eq!(state.change.as_ref().unwrap().waits, planned);
     complete(&mut state);
-    // N falls from 3 to 2, with W = 2. Only one of the two remaining owners may have a given write, so both must fetch.
+    // N falls from 3 to 2, with W = 2. Either remaining owner may have missed a write, so both must fetch the
+    // partition's records.
     let plan = state.plan_keyspace(&to(2, 1, 2)).unwrap();
     assert_eq!((plan.partitions, plan.moved, plan.slots), (16, 32, 32));
     assert_eq!(plan.loads.iter().map(|load| load.loses).sum::<u32>(), 16);

@@ -195,7 +195,8 @@ fn drained_at(node: u64, epoch: u64, wall_ms: u64) -> Entry {
     Entry::DrainedAt { node: NodeId(node), incarnation: Incarnation(1), watermark: watermark(epoch, 0), wall_ms }
 }
 
-/// Closes the epoch that is two behind the current one, with these wall clocks of the three members.
+/// Makes all three members report that their writes from two epochs ago have ended. `walls_ms` holds the wall clock
+/// time that each member reports.
 fn close(state: &mut State, walls_ms: [u64; 3]) -> Option<Horizon> {
     let epoch = state.epoch.0 - 2;
     must(state, (1..).zip(walls_ms).map(|(node, wall_ms)| drained_at(node, epoch, wall_ms)));
@@ -232,11 +233,13 @@ fn the_causal_horizon_is_two_closings_behind() {
         (state.epoch.0 - 2, close(&mut state, [0; 3]).unwrap().causal.0)
     };
     assert_eq!([1; 6].map(&mut next), [(19, 0), (20, 0), (21, 0), (22, 0), (23, 19), (24, 20)]);
-    // A long pause is only one closing: a write that began during the pause may still be in progress.
+    // Advancing 100 epochs at once counts as one step for the purge bound of causal keyspaces. A write that began in
+    // any of those epochs may still be in progress.
     assert_eq!([100, 1, 1, 2].map(&mut next), [(124, 22), (125, 22), (126, 24), (128, 124)]);
 }
 
-/// Pins the on-disk encoding of purge horizons, which later releases must still read.
+/// Pins the on-disk encoding of the bounds up to which owners may purge (horizons). Later releases must still read that
+/// encoding.
 #[test]
 fn horizons_keep_their_stored_form() {
     assert_eq!(postcard::to_allocvec(&drained_at(2, 10, 300)).unwrap(), [29, 2, 1, 10, 0, 172, 2]);

@@ -313,7 +313,7 @@ fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     assert!(matches!(refused(&state, &long), Refusal::Invalid(_)));
 }
 
-/// The resolver plugin that is on trial in the default keyspace, if any.
+/// The plugin that the default keyspace is testing as a candidate resolver, if any.
 fn shadowing(state: &State) -> Option<Shadow> {
     state.shadowed().get(&state.keyspace(DEFAULT_KEYSPACE).unwrap().0).copied()
 }
@@ -335,12 +335,13 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
         apply(&mut state, std::slice::from_ref(&end));
         assert_eq!(shadowing(&state), None, "{end:?}");
     }
-    // Altering a keyspace without changing its resolver keeps the resolver trial. A new trial replaces the running one.
+    // A keyspace keeps testing its candidate resolver after an alteration that leaves the active resolver unchanged. A
+    // new candidate replaces the old one.
     apply(&mut state, &[alter("default", 3, 1, 3), install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3)]);
     assert!(shadowing(&state).is_some());
     apply(&mut state, &[shadow(2, "default", true)]);
     assert_eq!(shadowing(&state).unwrap().candidate, hash_of(2));
-    // A request to end the trial of a plugin that is not on trial is refused.
+    // The cluster refuses to stop testing a plugin that is not the keyspace's candidate resolver.
     assert!(matches!(refused(&state, &shadow(1, "default", false)), Refusal::Invalid(_)));
 }
 
@@ -352,7 +353,7 @@ fn a_quarantine_suspends_a_shadow_and_prevents_a_new_one() {
     assert_eq!(policy(&state).resolver, hash_of(7), "the keyspace keeps its resolver");
     apply(&mut state, &[release(1)]);
     assert!(shadowing(&state).unwrap().runs);
-    // A plugin on trial is also suspended while the keyspace's active resolver is in quarantine.
+    // The test of a candidate resolver also pauses while the keyspace's active resolver is in quarantine.
     apply(&mut state, &[install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3), alter_to(1, "1.0.0")]);
     apply(&mut state, &[shadow(2, "default", true), quarantine(1, 2)]);
     assert!(!shadowing(&state).unwrap().runs);

@@ -18,8 +18,8 @@ const PAGE_COST: usize = 32;
 
 pub(super) type PageId = (PartitionId, KeyspaceId);
 
-/// The digests of one keyspace in one partition. The latest two epochs are separate, and earlier epochs are folded into
-/// `base`.
+/// The digests of one keyspace in one partition. Each of the latest two epochs has its own digests. The digests of all
+/// earlier epochs are summed in `base`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Page {
     base: Part,

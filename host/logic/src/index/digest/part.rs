@@ -5,7 +5,7 @@ use super::zeroed;
 use crate::model::id::BUCKETS;
 use alloc::vec::Vec;
 
-/// A [`Part`] with more nonzero digests than this switches from a sparse list to an array of all buckets.
+/// Maximum number of nonzero bucket digests in a sparse list. With more, the list becomes an array of all buckets.
 const SPARSE_MAX: usize = 128;
 
 /// One digest for each bucket, all zero by default.

@@ -98,7 +98,8 @@ impl DigestTable {
         Ok(Some(table))
     }
 
-    /// Loads the pages and replays the delta log. Returns `None` if the digests are missing or damaged.
+    /// Loads the digest checkpoints, and replays the log of later digest changes. Returns `None` if the digests are
+    /// missing or damaged.
     fn load(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         if store.get(Table::Digests, codec::MARK)?.is_none_or(|mark| mark != codec::FORMAT) {
             return Ok(None);
@@ -176,8 +177,8 @@ impl DigestTable {
         self.copies.get(&keyspace).copied()
     }
 
-    /// Returns the changes that persist `deltas`: a log entry, any pages that are due, and the deletion of obsolete log
-    /// entries.
+    /// Returns the batch that persists the digest changes `deltas`. The batch adds an entry to the digest log, writes
+    /// any checkpoints that are due, and deletes obsolete log entries.
     pub fn stage(&mut self, deltas: Vec<Delta>) -> Batch {
         debug_assert!(self.staged.is_none(), "the previous stage was not finished");
         let mut batch = Vec::new();

@@ -42,15 +42,16 @@ struct Single {
     written: Hlc,
     value_digest: u64,
     record_digest: u64,
-    /// The node id, the incarnation and the epoch of the version, with the bit widths in [`ORIGIN_BITS`].
+    /// The version's coordinator, that node's boot number (incarnation) and the version's epoch, packed with the bit
+    /// widths in [`ORIGIN_BITS`].
     origin: u64,
     expires_s: u32,
     /// Holds 1 for a tombstone. Otherwise holds the size of the value in bytes plus 2, so that 0 and 1 stay reserved.
     size: NonZeroU32,
 }
 
-/// The bits for the node id, the incarnation and the epoch in a packed cache entry. A record with a larger number gets a
-/// larger entry.
+/// The bit widths of the node id, the node's boot number (incarnation) and the epoch in a packed cache entry. If one of
+/// the three does not fit, the record gets an unpacked entry.
 const ORIGIN_BITS: [u32; 3] = [22, 18, 24];
 
 fn pack(numbers: [u64; 3]) -> Option<u64> {

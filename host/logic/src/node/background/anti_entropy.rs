@@ -39,7 +39,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The subject of one anti-entropy comparison: a partition, and the other owner to compare it with.
 pub(crate) type Pair = (PartitionId, NodeId);
 
-/// Maximum number of retries of an on-demand comparison that hit its step limit or failed transiently.
+/// Maximum number of retries of an on-demand anti-entropy comparison that hit its request limit or failed transiently.
 const RETRIES_MAX: u8 = 64;
 
 /// Anti-entropy statistics since this process started, for metrics and for the progress of `mks repair`.
@@ -47,7 +47,7 @@ const RETRIES_MAX: u8 = 64;
 pub struct SyncStats {
     /// On-demand comparisons that are queued or running, one for each pair of (partition, other owner).
     pub demanded: u64,
-    /// Comparisons in progress.
+    /// The number of anti-entropy comparisons in progress.
     pub running: u64,
     /// Comparisons that found no difference.
     pub clean: u64,
@@ -62,7 +62,7 @@ pub struct SyncStats {
     pub plugin_drift: u64,
     /// Pairs of (partition, other owner) whose last comparison found different resolver plugins.
     pub drifting: u64,
-    /// Approximate bytes sent and received.
+    /// Approximate bytes that anti-entropy has sent and received.
     pub bytes: u64,
     /// Records sent to other owners.
     pub records_sent: u64,
@@ -70,7 +70,7 @@ pub struct SyncStats {
     pub records_received: u64,
 }
 
-/// A comparison that this node initiated and that is in progress.
+/// A running anti-entropy comparison that this node initiated.
 #[derive(Debug)]
 struct Running {
     pair: Pair,
@@ -81,7 +81,7 @@ struct Running {
     /// The number of versions in the other owner's last response that this node did not store.
     missed: usize,
     waits: WaitingFor,
-    /// When the comparison times out if the disk or the other owner has not responded.
+    /// When the anti-entropy comparison times out if the disk or the other owner has not responded.
     deadline: MonoUs,
 }
 
@@ -110,16 +110,15 @@ pub(crate) enum Purpose {
 /// The event that a running anti-entropy comparison needs before it can continue.
 #[derive(Debug)]
 enum WaitingFor {
-    /// The comparison waits for this node's disk. The number counts the pending writes. Zero means that a read is
-    /// pending.
+    /// Anti-entropy waits for this many writes to the local disk. `Disk(0)` waits for a disk read instead.
     Disk(usize),
-    /// The comparison waits until the rate limit allows it to send this request.
+    /// Anti-entropy waits until the rate limit allows sending this request.
     Budget(SyncAsk),
-    /// The comparison waits for the other owner's response to this request.
+    /// Anti-entropy waits for the other owner's response to this request.
     Answer(SyncAsk),
 }
 
-/// A placeholder for the due time of a comparison that is already running.
+/// A due time that never arrives. It marks an anti-entropy comparison that is already running.
 const IN_PROGRESS: MonoUs = MonoUs::MAX;
 
 /// The anti-entropy state of this node.
@@ -196,8 +195,8 @@ impl Node {
         self.anti_entropy.pairs = pairs;
     }
 
-    /// Aborts outdated comparisons. A comparison is outdated once the cluster's epoch or the partition's GC watermark
-    /// advances. On-demand comparisons restart at once; the others are rescheduled.
+    /// Aborts outdated anti-entropy comparisons. A comparison is outdated once the cluster's epoch or the partition's
+    /// GC watermark advances. On-demand comparisons restart at once; the others are rescheduled.
     fn sync_abort_stale(&mut self, step: &mut Step<'_>) {
         let epoch = self.state.epoch;
         let old = |(tag, running): (&Tag, &Running)| {
@@ -238,8 +237,8 @@ impl Node {
     }
 
     fn sync_start(&mut self, step: &mut Step<'_>, pair: Pair, demanded: Option<u8>) {
-        // Postpone the comparison while this node lacks a resolver plugin: it would only report that the plugins
-        // differ.
+        // Postpone anti-entropy while this node lacks a resolver plugin. A comparison would only report that the
+        // owners' plugins differ.
         if demanded.is_none() && self.state.keyspaces.values().any(|keyspace| lacks_plugin(keyspace, step.resolve)) {
             return self.sync_reschedule(step, pair);
         }

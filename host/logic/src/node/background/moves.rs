@@ -1,7 +1,8 @@
 //! Moves partitions to and from this node (rebalancing).
 //!
 //! The node fetches a partition before it becomes an owner. It hands over and drops a partition after it stops being an
-//! owner. It reports both to the epoch log. `docs/design/membership.md` explains why no write is lost.
+//! owner. The node reports its progress through the cluster's Raft log. `docs/design/membership.md` explains why no
+//! write is lost.
 
 mod leave;
 mod sweep;
@@ -103,11 +104,11 @@ pub(crate) struct Moves {
     change: u64,
     /// The epoch in which the last partition of the current ring change switched to its new owners.
     closing: Option<Epoch>,
-    /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop to the epoch
-    /// log.
+    /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop in the cluster's
+    /// Raft log.
     unreported_drop: Option<Epoch>,
-    /// The latest epoch that this node has flushed to disk. Reports to the epoch log wait for that flush, so that a
-    /// power cut can't undo a reported epoch.
+    /// The latest epoch that this node has flushed to disk. The node reports an epoch to the cluster only after that
+    /// flush, so that a power cut can't undo a reported epoch.
     durable: Epoch,
     flushing: bool,
     /// The id of the newest disk job at the moment when a ring change last began or ended. Once this job is done, all
@@ -127,7 +128,7 @@ pub(crate) struct Moves {
     /// over waits for this job, and so sees all earlier writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
-    /// The earliest time for the next proposal to the epoch log.
+    /// The earliest time for the next Raft proposal about partition moves or dropped keyspaces.
     propose_at: MonoUs,
 }
 
@@ -216,8 +217,8 @@ impl Node {
             let old = self.state.owners(partition, n);
             let others = old.iter().copied().filter(|owner| *owner != self.me);
             let owners: Vec<NodeId> = others.filter(|owner| self.state.has_living(*owner)).collect();
-            // This node may itself be an old owner if the replication factor changes. Its own copy then counts as one
-            // of the needed sources.
+            // When the replication factor changes, this node may itself be an old owner of the partition. It then needs
+            // to fetch from one owner fewer, because its own copy counts.
             let needed = usize::from(n + 1 - w) - usize::from(old.contains(&self.me));
             (owners.clone(), needed.min(owners.len()))
         };
@@ -311,8 +312,8 @@ impl Node {
         survey.into_iter().chain(ask).chain(next).chain(moves.kept.wake()).chain(moves.sweep.wake()).min()
     }
 
-    /// Starts the due work of partition moves: listing stored partitions, reporting to the epoch log, and fetching,
-    /// handing over and dropping partitions.
+    /// Runs the tasks of partition moves that are due. The tasks list the stored partitions, report progress to the
+    /// cluster, and fetch, hand over and drop partitions.
     pub(crate) fn moves_tick(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.state.members.contains_key(&self.me) || self.state.ring.is_none() {
@@ -371,7 +372,7 @@ impl Node {
         }
     }
 
-    /// The entries that this node has to propose to the epoch log.
+    /// The Raft entries that this node must propose to report its progress with keyspace drops and partition moves.
     fn entries_due(&self) -> impl Iterator<Item = Entry> + use<> {
         let drop = self.moves.unreported_drop.filter(|epoch| *epoch <= self.moves.durable);
         let drops = drop.map(|epoch| Entry::DropsApplied { node: self.me, epoch });
@@ -423,7 +424,8 @@ impl Node {
         self.compare_with(step, partition, missing, Purpose::Fetch);
     }
 
-    /// Sends an outgoing partition to the next owner. Once enough owners have it, its retention period starts.
+    /// Sends a partition that this node has lost to the next owner. Once enough owners have the partition, this node
+    /// keeps its own copy only for a limited time.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();

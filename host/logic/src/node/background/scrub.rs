@@ -1,8 +1,8 @@
 //! Scrub: scans this node's disk for corrupt records, and restores them from the other owners.
 //!
-//! This module has the schedule, the limits and the requests to the other owners. [`crate::replica::scrub`] has the
-//! disk's part. The [`Scrubber`] makes the decisions, `schedule` orders its tasks, and `actions` executes them on the
-//! node.
+//! This module has the schedule, the limits and the requests to the other owners. [`crate::replica::scrub`] reads and
+//! writes the disk. The [`Scrubber`] makes the decisions, the module `schedule` orders its tasks, and the module
+//! `actions` executes them on the node.
 
 mod fetch;
 mod actions;
@@ -34,7 +34,7 @@ const SCAN_BYTES_MIN: usize = 4 << 10;
 /// Scrub statistics since this process started, for metrics and operators.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubStats {
-    /// Completed passes. A pass reads all records of this node once.
+    /// The number of completed full scrubs. Each reads all records of this node once.
     pub passes: u64,
     /// The number of partitions that the running full scrub has read.
     pub partitions_done: u64,
@@ -273,8 +273,8 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // A failed `Trust` job needs no retry. Its restored records stay marked as unverified on disk, so after a
-            // restart this node compares them with the other owners again.
+            // A `Trust` job marks restored records as verified on disk, and needs no retry if it fails. After a
+            // restart, this node merely compares those records with the other owners again.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }

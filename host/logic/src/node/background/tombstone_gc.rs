@@ -1,11 +1,11 @@
 //! Tombstone GC: removes tombstones once no older version of their keys can reach any owner.
 //!
-//! This node reports the epochs that it is drained of, and refuses late copies of writes of closed epochs. It compares
-//! its partitions with their other owners, so that their GC watermarks can advance. It then purges the tombstones that
-//! a watermark covers.
+//! This node reports to the cluster when it has no writes or hints left from an old epoch. Once all members have
+//! reported an epoch, the node refuses late writes from that epoch. The node compares its partitions with their other
+//! owners, so that the partitions' GC watermarks can advance. It then purges the tombstones that a watermark covers.
 //!
-//! `docs/design/tombstones.md` explains why deleted data can't come back. [`crate::replica::purge`] has the disk's
-//! part.
+//! `docs/design/tombstones.md` explains why deleted data can't come back. [`crate::replica::purge`] removes the
+//! tombstones from disk.
 
 mod confirm;
 mod receipts;
@@ -39,13 +39,15 @@ pub enum Undrained {
     /// The node started after the epoch that tombstone GC waits for. So the node does not know the highest timestamp
     /// that it issued in that epoch, and can't report it.
     RecentlyStarted,
-    /// The node still coordinates writes from the epoch that it has to report, or from an earlier epoch.
+    /// The node still coordinates writes from the epoch that tombstone GC waits for, or from an earlier epoch.
     Writes,
-    /// The node still stores a hint for this owner from the epoch that it has to report, or from an earlier epoch.
+    /// The node still stores a hint for this owner. The hint is from the epoch that tombstone GC waits for, or from an
+    /// earlier epoch.
     Hints(NodeId),
     /// A disk error occurred while the node searched its store for hints from old epochs.
     Store,
-    /// The node has no old writes or hints left, but the epoch log has not applied its `Drained` report yet.
+    /// The node has no old writes or hints left, but its report of that fact (`Drained`) is not yet applied from the
+    /// Raft log.
     Proposed,
 }
 
@@ -76,10 +78,10 @@ enum LoadState {
 enum Drain {
     /// No check is running. At this time the node next checks whether writes or hints of old epochs remain.
     Idle(MonoUs),
-    /// A disk job checks for leftover hints, before the node reports an old epoch as drained.
+    /// A disk job is searching for hints from an old epoch. Tombstone GC can pass that epoch only if none are left.
     Checking,
-    /// The node has no unfinished writes and no hints at or below this watermark. The node proposes a `Drained` entry
-    /// until the epoch log has applied one.
+    /// The node has no unfinished writes and no hints at or below this watermark. The node keeps proposing a Raft entry
+    /// (`Drained`) that reports this, until the entry is applied.
     Done(Watermark),
 }
 
@@ -98,7 +100,7 @@ enum Task {
     Compare,
     /// Flush to disk the records that tombstone GC's comparisons received from other owners.
     Flush,
-    /// Propose this node's pending tombstone GC reports (`Drained`, `Rid` and `Confirm`) to the epoch log.
+    /// Propose this node's pending tombstone GC reports to the cluster's Raft log.
     Propose,
 }
 
@@ -121,12 +123,12 @@ pub(crate) struct TombstoneGc {
     /// Epochs that refuse new writes, but may still have writes in the disk queue. Each entry has the id of the last
     /// disk job that may write for the epoch.
     closings: VecDeque<(Epoch, JobId)>,
-    /// The latest epoch that all members have drained of writes and hints, according to the epoch log.
+    /// The latest epoch of which no member has writes or hints left, according to the cluster's Raft log.
     closed_in_log: Epoch,
     /// The latest epoch that this node has closed: all accepted writes of the epoch are finished, and new ones are
     /// refused.
     closed: Epoch,
-    /// The epoch in which this process was granted its incarnation.
+    /// The epoch in which the cluster granted this process its boot number (incarnation).
     granted: Option<Epoch>,
     /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
     entered: VecDeque<(Epoch, Clocks)>,
@@ -141,8 +143,8 @@ pub(crate) struct TombstoneGc {
     /// Partitions that were compared with all other owners, and whose received records are not flushed to disk yet.
     unflushed: BTreeSet<PartitionId>,
     unflushed_since: MonoUs,
-    /// Partitions that this node has compared with the other owners and fsynced. Each stays here until the epoch log
-    /// has recorded this node's `Confirm` report.
+    /// Partitions that this node has compared with the other owners and fsynced. Each stays here until the cluster's
+    /// Raft log confirms the comparison.
     flushed: BTreeSet<PartitionId>,
     flushing: bool,
     /// Whether tombstone GC waits for this node to report the deletion of its former partitions.
@@ -153,7 +155,7 @@ pub(crate) struct TombstoneGc {
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
     jobs: BTreeMap<JobId, JobPurpose>,
-    /// The earliest time for the next proposal to the epoch log.
+    /// The earliest time for tombstone GC's next Raft proposal.
     propose_at: MonoUs,
     removed: u64,
     /// The earliest time for the next scan that removes old deduplication receipts. `None` before the first cluster state.
@@ -210,10 +212,11 @@ impl TombstoneGc {
     }
 }
 
-/// The oldest epoch that tombstone GC must keep open for an operation, or `None` if the operation writes nothing.
+/// The oldest epoch from which an operation may still write, or `None` if the operation writes nothing. Tombstone GC
+/// must wait for that epoch.
 ///
-/// A write in a causal keyspace keeps its dot, and the states that it has read, when it gets a new timestamp. So such a
-/// write belongs to the epoch in which it began.
+/// A write in a causal keyspace counts for the epoch in which it began. Even with a new timestamp, the write keeps its
+/// dot and the CRDT states that it has read.
 fn oldest_epoch(op: &Op) -> Option<Epoch> {
     match &op.kind {
         Kind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
@@ -388,8 +391,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Gc(GcJob { job, work })));
     }
 
-    /// Schedules a proposal to the epoch log after a short delay, so that results which follow soon are batched with
-    /// it.
+    /// Schedules a Raft proposal of tombstone GC's results. A short delay lets further results join the same proposal.
     fn gc_propose_soon(&mut self, now: MonoUs) {
         self.gc.propose_at = self.gc.propose_at.min(now + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
     }
@@ -403,7 +405,7 @@ impl Node {
         }
     }
 
-    /// The tombstone GC entries that this node has to propose to the epoch log.
+    /// The Raft entries that this node must propose to report its progress in tombstone GC.
     fn gc_entries(&mut self, now: Now) -> Vec<Entry> {
         let node = self.me;
         let mut entries = Vec::new();
@@ -423,14 +425,14 @@ impl Node {
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
         }
-        // Report the earlier of two wall clock readings that are an epoch apart. A clock that jumps ahead for a shorter
-        // time then expires nothing.
+        // Report the earlier of two wall clock readings that are an epoch apart. So a clock that jumps ahead for less
+        // than an epoch can't cause values to be purged as expired.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
         Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
 
-    /// Whether this node must now propose a `Rid` entry to the epoch log. The entry informs tombstone GC that the node
-    /// has deleted its former partitions.
+    /// Whether this node must now report to tombstone GC that it has deleted its former partitions. The report is a
+    /// `Rid` entry in the cluster's Raft log.
     fn gc_is_rid_due(&self) -> bool {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
@@ -496,8 +498,8 @@ impl Node {
     fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let watermark = self.state.watermark(partition);
         let horizon = self.state.horizon(watermark.epoch);
-        // Purges without a horizon index less, and so does an earlier release. So the first purge with one scans all
-        // records.
+        // The first purge that also covers expired values and causal keyspaces (one with a `horizon`) scans all
+        // records. Earlier purges and earlier releases may have left the partition's indexes incomplete.
         let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
         let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
         let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();

@@ -8,7 +8,7 @@ use crate::model::time::MonoUs;
 use crate::node::{Node, Step};
 use alloc::collections::{BTreeSet, VecDeque};
 
-/// The pause before a comparison is retried after a transient failure, in microseconds.
+/// The pause before an anti-entropy comparison is retried after a transient failure, in microseconds.
 const PAUSE_US: u64 = 100_000;
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ struct Demand {
     not_before: MonoUs,
 }
 
-/// The waiting on-demand comparisons, oldest first.
+/// The queue of on-demand anti-entropy comparisons, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Demands(VecDeque<Demand>);
 
@@ -31,34 +31,36 @@ impl Demands {
         self.0.retain(|demand| stays(&demand.pair));
     }
 
-    /// The queue index and earliest start time of each queued comparison that the predicate `ready` accepts.
+    /// The queue index and earliest start time of each queued anti-entropy comparison that the predicate `ready`
+    /// accepts.
     pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
         let all = self.0.iter().enumerate().filter(move |(_, demand)| ready(&demand.pair));
         all.map(|(index, demand)| (index, demand.not_before))
     }
 
-    /// Removes the queued comparison at index `at`. Returns that comparison and its number of remaining retries.
+    /// Removes the queue entry at index `at`. Returns the (partition, other owner) pair to compare, and the number of
+    /// retries left.
     pub(super) fn take(&mut self, at: usize) -> Option<(Pair, u8)> {
         self.0.remove(at).map(|demand| (demand.pair, demand.retries))
     }
 
-    /// Queues a comparison that may start immediately.
+    /// Queues an anti-entropy comparison that may start immediately.
     pub(super) fn push(&mut self, pair: Pair, retries: u8) {
         self.0.push_back(Demand { pair, retries, not_before: 0 });
     }
 
-    /// Appends a comparison that may start after [`PAUSE_US`].
+    /// Queues an anti-entropy comparison that may start after a pause of [`PAUSE_US`].
     pub(super) fn postpone(&mut self, now: MonoUs, pair: Pair, retries: u8) {
         self.0.push_back(Demand { pair, retries, not_before: now + PAUSE_US });
     }
 }
 
 impl Node {
-    /// Whether a queued comparison can be taken from the queue. If the other owner is unreachable, the answer is yes,
-    /// so that the comparison can fail.
+    /// Whether a queued anti-entropy comparison may start. Always true if the other owner is unreachable, so that the
+    /// comparison fails instead of waiting.
     ///
-    /// Otherwise the comparison waits for a tombstone purge of its partition, and for a running comparison of the same
-    /// pair. Both waits are short.
+    /// Otherwise false while the partition's tombstone purge is pending, or while the partition is already being
+    /// compared with that owner. Both waits are short.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

@@ -10,11 +10,11 @@ use crate::protocol::message::Tag;
 enum Task {
     /// Send a request that the rate limit has delayed.
     SendRequest(Tag),
-    /// Abort a comparison that has timed out.
+    /// Abort an anti-entropy comparison that has timed out.
     GiveUp(Tag),
     /// Compare a partition with another owner because one of the two missed writes.
     CompareMissing(Pair),
-    /// Start the on-demand comparison at this index of the queue.
+    /// Start the anti-entropy comparison at this index of the on-demand queue.
     CompareDemanded(usize),
     /// Start the periodic comparison of a partition with another owner.
     ComparePeriodic { due: MonoUs, pair: Pair },

@@ -24,7 +24,7 @@ const SPACE_CHECK_US: MonoUs = 1_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     outs: BTreeMap<PartitionId, Outgoing>,
-    /// No retention period ends before this time.
+    /// A lower bound on the time at which the next handed-over partition is due for deletion.
     until: MonoUs,
     /// When to check the free disk space next.
     check_at: MonoUs,
@@ -39,7 +39,7 @@ impl Kept {
         self.outs.retain(stays);
     }
 
-    /// The time of the next task for retained partitions: ending a retention period, or checking the free disk space.
+    /// When this node must next delete a handed-over partition, or check the free disk space.
     pub(super) fn wake(&self) -> Option<MonoUs> {
         (!self.outs.is_empty()).then_some(self.until.min(self.check_at))
     }
@@ -48,13 +48,14 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.check_at) = (until, now);
         }
-        // Keep an existing deadline. A partition whose deletion failed must not get a second retention period.
+        // Keep an existing deletion time. Otherwise a failed deletion would make the partition wait the full delay
+        // again.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
     }
 
-    /// Removes and returns the partitions whose retention period has ended.
+    /// Removes and returns the handed-over partitions that are due for deletion.
     fn due(&mut self, now: MonoUs) -> BTreeMap<PartitionId, Outgoing> {
         if self.outs.is_empty() || now < self.until {
             return BTreeMap::new();
@@ -102,8 +103,8 @@ impl Node {
         })
     }
 
-    /// Starts the retention period of a partition that was handed over. If this node owns it again in that time, as
-    /// after a reverted change, it fetches only newer writes.
+    /// Schedules the delayed deletion of a handed-over partition. If this node regains the partition before the
+    /// deletion, the node fetches only newer writes.
     pub(super) fn moves_retain(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let (now, keep) = (step.now.mono_us, self.limits.move_keep_ms * 1_000);
         // Add up to 25% of jitter per node, so that nodes delete partitions at different times. A deletion keeps the
@@ -115,7 +116,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Starts a check of the free disk space, if partitions are retained and a check is due.
+    /// Starts a check of the free disk space if one is due. The check runs only while handed-over partitions are still
+    /// on disk.
     pub(super) fn moves_check_space(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.moves.kept.outs.is_empty() && self.moves.kept.check_at <= now {
@@ -124,7 +126,8 @@ impl Node {
         }
     }
 
-    /// Ends all retention periods if the disk is so full that client writes are refused, or soon will be.
+    /// Makes all handed-over partitions due for deletion if the disk is so full that client writes are refused, or soon
+    /// will be.
     pub(super) fn moves_space_checked(&mut self, now: MonoUs, outcome: &MoveOutcome) {
         if matches!(outcome, MoveOutcome::Space(FreeSpace::Low | FreeSpace::Exhausted)) {
             self.moves.kept.until = now;
@@ -132,11 +135,11 @@ impl Node {
         }
     }
 
-    /// Drops the first partition whose retention period has ended, unless a drop is running. Storage engines rewrite
-    /// the data around deleted keys. Dropping partitions one by one in key order spreads that work and rewrites nothing
+    /// Deletes the first handed-over partition that is due, unless a deletion is running. Storage engines rewrite the
+    /// data around deleted keys. Deleting partitions one by one in key order spreads that work and rewrites nothing
     /// twice.
     ///
-    /// A leaving node drops nothing, because no cluster admits its data directory again.
+    /// A leaving node deletes nothing, because its data directory can never join a cluster again.
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
@@ -193,8 +196,8 @@ impl Node {
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // List the partitions on disk again, for one of two reasons. A running listing may still include the
-            // deleted partition. Or this node lost ownership in more keyspaces during the deletion.
+            // List the partitions on disk again. A running listing may still include the partition that was just
+            // deleted. Or, while that deletion ran, this node may have lost ownership in more keyspaces.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {

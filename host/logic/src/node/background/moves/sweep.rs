@@ -29,8 +29,8 @@ impl Sweep {
 }
 
 impl Node {
-    /// If a keyspace was dropped, schedules the deletion of its records and an acknowledgement to the epoch log. After
-    /// a restart, earlier drops count too, as their records may remain on disk.
+    /// If a keyspace was dropped, schedules the deletion of its records, and a Raft entry that acknowledges the drop.
+    /// After a restart, keyspaces that were dropped earlier are cleaned up again, as their records may remain on disk.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {
@@ -52,7 +52,8 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of one batch: schedules the next batch, or a retry after an error.
+    /// Handles the outcome of deleting one batch of records of dropped keyspaces. Schedules the next batch, or a retry
+    /// after an error.
     pub(super) fn swept(&mut self, now: MonoUs, outcome: MoveOutcome) {
         let retry_us = self.limits.move_retry_ms * 1_000;
         let sweep = &mut self.moves.sweep;

@@ -3,7 +3,7 @@
 use crate::model::id::Place;
 use alloc::collections::VecDeque;
 
-/// The number of faults that are kept for status pages.
+/// The number of recent disk faults that are kept for status pages.
 const FAULTS_KEPT: usize = 16;
 
 /// The kind of corruption that scrub found.
@@ -43,7 +43,7 @@ pub struct DiskFault {
     pub restored_ms: Option<u64>,
 }
 
-/// The latest faults, the oldest first.
+/// The latest disk faults that scrub found, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Faults(VecDeque<DiskFault>);
 
@@ -65,7 +65,7 @@ impl Faults {
         true
     }
 
-    /// Marks the matching faults as restored at `now_ms`.
+    /// Records `now_ms` as the repair time of each unrepaired disk fault that the predicate `matches` accepts.
     pub(super) fn mark_restored(&mut self, now_ms: u64, matches: impl Fn(&DiskFault) -> bool) {
         for fault in self.0.iter_mut().filter(|fault| fault.restored_ms.is_none() && matches(fault)) {
             fault.restored_ms = Some(now_ms);

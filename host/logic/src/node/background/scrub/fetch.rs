@@ -25,11 +25,11 @@ pub(super) struct Fetch {
     found: Vec<Record>,
     /// Whether an owner with the whole partition has responded. Only such an owner can prove that the record is absent.
     is_reliable: bool,
-    /// When the fetch times out.
+    /// When this node stops waiting for the other owners' copies of the damaged record.
     pub(super) deadline: MonoUs,
 }
 
-/// An owner's response to a [`Fetch`].
+/// An owner's response to a request for its copy of a damaged record.
 #[derive(Debug)]
 pub(super) struct FetchAnswer {
     pub(super) tag: Tag,
@@ -43,7 +43,7 @@ impl Scrubber {
         self.fetches.contains_key(&tag)
     }
 
-    /// The fetches that `peer` has not answered.
+    /// The requests for copies of damaged records that `peer` has not answered.
     pub(super) fn unanswered_by(&self, peer: NodeId) -> impl Iterator<Item = (Tag, &Key)> {
         let waits = move |(_, fetch): &(&Tag, &Fetch)| fetch.unanswered.contains(&peer);
         self.fetches.iter().filter(waits).map(|(tag, fetch)| (*tag, &fetch.key))
@@ -82,7 +82,7 @@ impl Scrubber {
         Some(Action::Fetch { tag, owners: others, key })
     }
 
-    /// Aborts a fetch, and retries it after a pause.
+    /// Aborts the fetch of a damaged record from the other owners, and retries after a pause.
     pub(super) fn give_up_fetch(&mut self, node: &NodeContext<'_>, tag: Tag) {
         if let Some(fetch) = self.fetches.remove(&tag) {
             self.fetch_later(node, fetch.key);

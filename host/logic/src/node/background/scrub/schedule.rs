@@ -12,7 +12,7 @@ use crate::protocol::message::Tag;
 
 #[derive(Debug)]
 enum Task {
-    /// Abort a fetch that not all owners have answered in time.
+    /// Abort the fetch of a damaged record, because an owner has not answered in time.
     GiveUpFetch(Tag),
     /// Fetch the first queued damaged record from the other owners.
     StartFetch,

@@ -1,4 +1,5 @@
-//! Confirms to the epoch log that the owners of a partition agree, so that tombstone GC may purge its tombstones.
+//! Confirms in the cluster's Raft log that the owners of a partition agree, so that tombstone GC may purge the
+//! partition's tombstones.
 //!
 //! An epoch is *closed* when owners accept no more writes from it. Once two owners have closed the epoch, they compare
 //! the partition in one anti-entropy session. The session covers the records of all epochs. After comparing with every
@@ -26,7 +27,8 @@ enum Phase {
     Waiting,
     /// This node is comparing the partition with the given owner, in an anti-entropy session.
     Comparing(NodeId),
-    /// The partition is in sync with all other owners. An fsync and a report to the epoch log are still to do.
+    /// The partition is in sync with all other owners. This node must still fsync, and then report the result to the
+    /// cluster.
     Compared,
 }
 
@@ -120,7 +122,8 @@ impl Node {
         self.gc.due.first().copied().filter(|_| may_begin)
     }
 
-    /// Starts the comparisons that tombstone GC has due, as long as anti-entropy has capacity.
+    /// Starts to compare the partitions that are due for tombstone GC with their other owners, as long as anti-entropy
+    /// has capacity.
     pub(super) fn confirm_due(&mut self, step: &mut Step<'_>) {
         while let Some((at, partition)) = self.next_to_confirm().filter(|(at, _)| *at <= step.now.mono_us) {
             self.gc.due.remove(&(at, partition));
@@ -170,8 +173,7 @@ impl Node {
         let closed = one.closed;
         one.phase = Phase::Comparing(node);
         if !self.sync_start_full(step, (partition, node), Purpose::Gc(closed)) {
-            // The comparison can't start yet, for example because anti-entropy is comparing this partition with that
-            // owner.
+            // Retry later. Anti-entropy is busy, for example with another comparison of the same partition and owner.
             self.confirm_postpone(now, partition, true);
         }
     }
@@ -219,8 +221,8 @@ impl Node {
         self.gc_propose_soon(now);
     }
 
-    /// Builds the `Confirm` entry for the epoch log, which lists partitions that are in sync and fsynced. If the
-    /// partitions were compared for different epochs, the entry covers only the earliest epoch.
+    /// Builds the Raft entry (`Confirm`) that lists the partitions that are in sync and fsynced. If the partitions were
+    /// compared for different epochs, the entry covers only the earliest epoch.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {

@@ -1,4 +1,5 @@
-//! Removes old deduplication receipts of data types. Later operations remove them too, but there may be none.
+//! Removes expired receipts: the stored proofs that keep a retried CRDT operation from being applied twice. Each new
+//! operation also removes some expired receipts, but an idle node needs this periodic scan.
 
 use super::{IN_PROGRESS, JobPurpose};
 use crate::index::receipt::KEPT_MS;
@@ -7,11 +8,12 @@ use crate::node::{Node, Step};
 use crate::protocol::job::{GcOutcome, GcWork};
 use bytes::Bytes;
 
-/// The shortest pause between two scans of all receipts.
+/// The shortest pause between two scans for expired deduplication receipts.
 const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
 
 impl Node {
-    /// Starts a scan of all receipts if one is due. The cluster state changes in every epoch, so this needs no timer.
+    /// Starts a scan for expired deduplication receipts if one is due. The scan needs no timer, because each new epoch
+    /// triggers this call.
     pub(super) fn expire_receipts(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if *self.gc.receipts_at.get_or_insert(now + PAUSE_US) <= now {
@@ -21,7 +23,8 @@ impl Node {
 
     fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
         self.gc.receipts_at = Some(IN_PROGRESS);
-        // A receipt has the timestamp of its write, which comes from a hybrid clock that may be ahead of the wall clock.
+        // Deduplication receipts carry hybrid clock timestamps, which may be ahead of the wall clock. So measure their
+        // age against the later of the two clocks.
         let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }
