@@ -1,7 +1,7 @@
 //! Issues the timestamps of writes, and detects clock skew between this node and its peers.
 //!
-//! Skew is measured on wall clocks. The hybrid logical clock only orders writes. It may be ahead of all wall clocks
-//! after they were set back.
+//! Skew is measured on wall clocks. The hybrid logical clock only orders writes. If the wall clocks are set back, the
+//! hybrid logical clock may be ahead of them all.
 
 use super::{Node, Peer};
 use crate::cluster::{Member, MemberState};
@@ -57,8 +57,8 @@ impl Node {
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
     }
 
-    /// Returns this node's clock skew if more than half of its peers differ by more than the limit. The node then
-    /// coordinates no writes.
+    /// Returns this node's clock skew if more than half of the peers' clocks differ from this node's by more than the
+    /// limit. The node then coordinates no writes.
     ///
     /// The skew is the largest offset from a peer in milliseconds, and positive if this node is ahead.
     #[must_use]
@@ -83,8 +83,8 @@ impl Node {
         // This node has promised tombstone GC that all its new writes exceed a minimum timestamp. Keep that promise,
         // even if the minimum is in the future.
         self.clock.advance_to(self.promised_clock());
-        // Add an offset derived from the node id to the lower bound `above`. Two coordinators that overwrite the same
-        // version then choose different timestamps.
+        // The new timestamp must exceed `above`. Raise that bound by an offset derived from the node id, so that two
+        // coordinators that overwrite the same version choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
         // Ignore this node's wall clock if it is too far from the peers' clocks. The clock was checked when the write
@@ -94,9 +94,9 @@ impl Node {
         if written > above {
             return written;
         }
-        // `above` is too far in the future for this node's clock to follow. So leave the clock unchanged, and derive
-        // this write's timestamp from `above`. Add a serial number, because hints for different keys can have equal
-        // dots, and only the timestamp then keeps their ids distinct.
+        // The timestamp to exceed (`above`) is too far in the future for this node's clock to follow. So leave the
+        // clock unchanged, and derive the new timestamp from `above`. Add a serial number, because hints for different
+        // keys can have equal dots. Only the timestamp then keeps the hints' ids distinct.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

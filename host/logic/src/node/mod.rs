@@ -75,7 +75,8 @@ pub use stats::{Cause, HintDropped, Load, Stats};
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     pub me: NodeId,
-    /// A random id for this run of the node. The epoch log uses it to give each incarnation number to only one run.
+    /// A random id for this run of the node's process. The cluster numbers the runs of a node, and uses this id so that
+    /// no two runs get the same number.
     pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
@@ -95,7 +96,7 @@ pub(crate) enum Waiter {
     /// The operation is one item of a batch request that this node coordinates. The batch collects the replies of its
     /// items.
     Item { batch: Tag, item: u32 },
-    /// A request that passes the result of this quorum read to the keyspace's plugin.
+    /// The operation is the quorum read for a request that needs the keyspace's plugin. That request gets the result.
     Plugin(Tag),
     /// A watch request, for which the operation reads a page of changed keys.
     Watch(Tag),
@@ -164,14 +165,14 @@ pub struct Node {
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     ring_digests: placement::RingDigests,
-    /// The incarnation number that the epoch log granted to this run of the node. It is zero until granted, and the
-    /// node coordinates no writes until then.
+    /// The number that the cluster assigned to this start of the node. Until then the number is zero, and the node
+    /// coordinates no writes.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dot_counter: u64,
-    /// The counter that generates message tags, disk job ids and random numbers.
+    /// The counter for message tags and disk job ids. Hashing the counter also gives random numbers.
     serial: Serial,
     /// The operations that this node coordinates, keyed by tag. A tag is the id that matches the owners' answers to an
     /// operation.
@@ -193,7 +194,7 @@ pub struct Node {
     jobs: Jobs,
     /// The connection state, the clock offset and the feature level of each peer.
     peers: BTreeMap<NodeId, Peer>,
-    /// The failure detector (SWIM gossip). `None` until this node has an incarnation.
+    /// The failure detector (SWIM gossip). `None` until the cluster has registered this start of the node.
     membership: Option<Membership>,
     /// The request ids of recent writes and their outcomes, to deduplicate retries.
     request_ids: RetryCache,
@@ -229,8 +230,8 @@ pub(crate) struct Step<'a> {
 }
 
 impl Node {
-    /// Creates a node without cluster state. It serves requests once [`Input::Cluster`] brings a ring. It coordinates
-    /// writes once the epoch log has granted its incarnation.
+    /// Creates a node without cluster state. The node serves requests once [`Input::Cluster`] brings a ring. It
+    /// coordinates writes once the cluster has registered this start of the node.
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
         let request_ids = RetryCache::new(options.limits.request_ids_max);
@@ -319,13 +320,13 @@ impl Node {
         self.clock.latest()
     }
 
-    /// The incarnation number that the epoch log granted to this start of the node. Zero until it is granted.
+    /// The number that the cluster assigned to this start of the node. Zero until it is assigned.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
     }
 
-    /// Whether the epoch log has admitted a later boot of this node, or removed the node. This process must then stop.
+    /// Whether the cluster has removed this node, or has registered a later start of it. This process must then stop.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         let member = self.state.members.get(&self.me);

@@ -76,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Queues a message until this node reaches its epoch. Answers `Busy` if the queue is full.
+    /// Queues a message from a later epoch until this node catches up. Answers `Busy` if the queue is full.
     fn defer_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let bytes = match &message {
             Message::Write { version, .. } | Message::StoreHint { version, .. } => version.value_bytes(),
@@ -173,7 +173,7 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // A client's write (`fresh`) has already passed the epoch check, so only its timestamp can be too old. Answer
+        // The epoch of a client's write (`fresh`) was already checked, so only the timestamp can be too old. Answer
         // `StaleTimestamp`, so that the coordinator retries with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
@@ -273,8 +273,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) superseded: Context,
     /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
     pub(crate) fresh: bool,
-    /// Set once a majority of the replicas has stored the write. The owner then accepts the write even if it has a
-    /// newer version.
+    /// Set once a majority of the replicas has stored the write. The owner then accepts the write even if the stored
+    /// version is newer.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.

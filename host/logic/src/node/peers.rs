@@ -103,8 +103,8 @@ impl Node {
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
-                // A peer on an earlier release forwards no id of the client's connection. Use the peer's node id
-                // instead.
+                // A peer on an earlier release does not forward the id of the client's connection. Use the peer's node
+                // id instead.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, ..request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);

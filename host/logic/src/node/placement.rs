@@ -31,10 +31,10 @@ pub(crate) struct RingDigests {
 pub(crate) enum RingMatch {
     /// The coordinator and this node use the same ring.
     Same,
-    /// The coordinator's ring differs from this node's, possibly because of a normal ring change. This process never
-    /// saw the coordinator's epoch, so it can't check.
+    /// The coordinator's ring differs from this node's. This process never saw the coordinator's epoch, so it can't
+    /// tell whether a normal ring change explains the difference.
     Unknown,
-    /// Two nodes have different rings in the same epoch, so one of them has diverged from the epoch log.
+    /// Two nodes have different rings in the same epoch, so one node's cluster state is wrong.
     Other,
 }
 
@@ -137,8 +137,9 @@ impl Node {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // A read also restarts if owners no longer accept the epoch in which it began. Resending the read in the
-            // current epoch is not enough, because answers from the old epoch would still count towards its quorum.
+            // A read must restart if its owners changed, or if they no longer accept the epoch in which the read began.
+            // Resending the read is not enough, because answers from the old epoch would still count towards the
+            // quorum.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

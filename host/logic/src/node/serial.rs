@@ -1,10 +1,10 @@
-//! One counter that gives a node its message tags, its disk job ids and its random numbers.
+//! Allocates a node's message tags and disk job ids from one counter. Hashing the counter gives random numbers.
 
 use crate::protocol::job::JobId;
 use crate::protocol::message::Tag;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// A counter that generates a node's ids and random numbers. It only grows, so a later disk job has a greater id.
+/// The counter for a node's message tags and disk job ids. It only grows, so a later disk job has a greater id.
 #[derive(Debug)]
 pub(crate) struct Serial {
     last: u64,
@@ -17,7 +17,7 @@ impl Serial {
         Self { last: start, seed }
     }
 
-    /// The most recently allocated number, without advancing the counter.
+    /// Returns the counter's current value, without advancing it.
     pub(crate) const fn last(&self) -> u64 {
         self.last
     }

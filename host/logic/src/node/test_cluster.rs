@@ -24,7 +24,7 @@ pub(super) struct TestCluster {
     pub(super) now: Now,
     /// Messages in flight: sender, receiver and message.
     pub(super) wire: VecDeque<(NodeId, NodeId, Message)>,
-    /// Entries that were proposed and are not yet in the epoch log.
+    /// Changes to the cluster state that nodes have proposed, and that are not applied yet.
     pub(super) log: VecDeque<Entry>,
     /// The number of messages delivered so far.
     pub(super) delivered: usize,
@@ -121,7 +121,7 @@ impl TestCluster {
         }
     }
 
-    /// Applies the entry that the leader of the epoch log would propose next.
+    /// Applies the change to the cluster state that the Raft leader would propose next.
     pub(super) fn apply_due(&mut self) {
         let due = self.state.due().expect("an entry is due");
         self.apply(&due);
@@ -179,7 +179,8 @@ impl TestCluster {
         }
     }
 
-    /// Appends an entry to the epoch log, and publishes the new state at once. A refused entry changes nothing.
+    /// Applies a change to the cluster state, and sends the new state to all nodes at once. A refused change has no
+    /// effect.
     pub(super) fn apply(&mut self, entry: &Entry) {
         if self.state.apply(entry).is_ok() {
             self.publish_state();

@@ -10,7 +10,7 @@ pub struct Rows {
     /// The names of all values, concatenated. A name is a byte string that identifies one value uniquely within the
     /// store.
     pub names: Vec<u8>,
-    /// For each row, the offset at which its name ends in the concatenated names.
+    /// For each value, the offset at which its identifying name ends in the buffer of concatenated names.
     pub name_ends: Vec<u32>,
     /// The values of all rows, concatenated.
     pub values: Vec<u8>,
@@ -63,8 +63,8 @@ fn end(column: &[u8]) -> u32 {
 
 /// Transforms values on their way to and from the storage engine.
 ///
-/// The store calls this trait and the sandbox implements it, so neither crate depends on the other. The logic itself
-/// never uses it.
+/// The store calls this trait and the sandbox implements it, so neither crate depends on the other. This crate only
+/// defines the trait.
 pub trait Adapt: Send + Sync {
     /// A one-line description of the stored format, including the adapter's name. Adapters with equal descriptions can
     /// read each other's values.
@@ -76,10 +76,10 @@ pub trait Adapt: Send + Sync {
     /// When the adapter fails. The caller must then discard the rows.
     fn pack(&self, rows: &mut Rows) -> Result<(), AdaptError>;
 
-    /// Replaces the stored bytes of each row with the original value. A value that can't be recovered becomes empty.
+    /// Decodes each stored value in `rows` in place. A value that can't be decoded becomes empty.
     ///
     /// # Errors
-    /// When the adapter fails. The caller must then discard the rows.
+    /// When the storage adapter fails. The caller must then discard `rows`.
     fn unpack(&self, rows: &mut Rows) -> Result<Vec<Unpacked>, AdaptError>;
 }
 
@@ -88,7 +88,7 @@ pub trait Adapt: Send + Sync {
 pub enum Unpacked {
     /// The original value was recovered.
     Whole,
-    /// The stored bytes are corrupt, or were encoded for a different key of the store.
+    /// The stored bytes are corrupt, or belong to a different storage key.
     Damaged,
     /// The value was written with another encryption key or format. The store treats the value as corrupt, but counts
     /// this case separately.

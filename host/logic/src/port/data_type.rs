@@ -7,10 +7,10 @@ use alloc::string::String;
 use bytes::Bytes;
 
 /// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
-/// joined. The calls have no side effects on stored data: the logic decides whether to store a result.
+/// joined. The calls have no side effects on stored data: the caller decides whether to store a result.
 pub trait DataTypes: Send + Sync {
-    /// Applies an operation to the merge (join) of the given CRDT states, under a dot that must be unused. The states
-    /// must include all earlier operations on the key by the dot's node and incarnation.
+    /// Applies an operation to the merge (join) of the given CRDT states. The operation's dot must be unused. The
+    /// states must include all operations that the dot's node has applied to the key since that node started.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the operation or fails.

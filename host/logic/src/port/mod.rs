@@ -1,4 +1,4 @@
-//! The traits through which the logic uses storage and plugins. `mks-store` and `mks-sandbox` implement them.
+//! The traits through which a node uses storage and plugins. `mks-store` and `mks-sandbox` implement them.
 
 mod store;
 mod resolver;

@@ -97,7 +97,7 @@ pub struct Columns {
     pub ends: Vec<u32>,
     /// The node id in each version's dot.
     pub nodes: Vec<u64>,
-    /// Incarnation of each version's dot.
+    /// For each version's dot, the number that identifies one start of the writing node (its incarnation).
     pub incarnations: Vec<u64>,
     /// Counter of each version's dot.
     pub counters: Vec<u64>,
@@ -201,8 +201,8 @@ pub trait Resolve: Send + Sync {
     /// failure never discards a version.
     fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
 
-    /// Whether this node has a working copy of the plugin. Without the plugin, the node keeps all siblings and skips
-    /// anti-entropy. Its unresolved records would always differ from those of the other owners.
+    /// Whether this node has a working copy of the resolver plugin. Without the plugin, the node keeps all siblings. It
+    /// then skips anti-entropy, because its unresolved records would always differ from those of the other owners.
     fn has(&self, resolver: ResolverHash) -> bool;
 
     /// Merges siblings by their values, for an owner to store or for a read to return. The call may be slow, so it

@@ -134,12 +134,12 @@ pub trait Store: Read + Send + Sync {
         self.apply(batch, durability)
     }
 
-    /// Reports that committed batches have deleted about `bytes` of records. An engine can't know the size of what a
-    /// delete hides, and needs it to decide when a compaction pays.
+    /// Reports that committed batches have deleted about `bytes` of records. The engine does not know the size of a
+    /// deleted record, but needs that size to decide when a compaction is worthwhile.
     fn note_garbage(&self, _bytes: u64) {}
 
-    /// Starts a compaction of all tables in the background, and returns the value that [`ReclaimStats::compactions`]
-    /// will have when the space of all earlier deletes is free.
+    /// Starts a compaction of all tables in the background. Returns a target for the counter
+    /// [`ReclaimStats::compactions`]. Once the counter reaches the target, the space of all earlier deletes is free.
     fn compact(&self) -> u64 {
         0
     }
@@ -182,7 +182,7 @@ pub struct ReclaimStats {
     pub garbage_bytes: u64,
     /// The number of compactions for deleted data that have ended since the store was opened.
     pub compactions: u64,
-    /// The bytes that these compactions have returned to the file system.
+    /// The bytes that compactions for deleted data have returned to the file system.
     pub reclaimed_bytes: u64,
     /// The bytes that the running compaction has processed, and the bytes that it will process in total.
     pub running: Option<(u64, u64)>,
@@ -201,16 +201,16 @@ pub struct DiskSpace {
 /// as the primary engine, but serves no reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowStats {
-    /// The name of the engine on trial.
+    /// The name of the second storage engine, which is on trial.
     pub engine: &'static str,
     pub state: ShadowState,
-    /// Why the engine on trial stopped. Empty while it runs.
+    /// Why the storage engine on trial stopped. Empty while it runs.
     pub reason: String,
-    /// The number of write batches that the engine on trial has applied.
+    /// The number of write batches that the second storage engine, which is on trial, has applied.
     pub batches: u64,
     /// The number of write batches by which the engine on trial lags behind the primary engine.
     pub lag: u64,
-    /// The size of the write batches that are queued for the engine on trial.
+    /// The size of the write batches that are queued for the second storage engine, which is on trial.
     pub queue_bytes: u64,
     /// The number of existing entries that were copied from the primary engine to the engine on trial.
     pub filled: u64,
@@ -224,9 +224,9 @@ pub struct ShadowStats {
     /// Nanoseconds that the primary engine spent writing the batches that the engine on trial also got. Excludes
     /// fsyncs.
     pub store_write_ns: u64,
-    /// Nanoseconds that the engine on trial spent writing batches. Excludes fsyncs.
+    /// Nanoseconds that the second storage engine, which is on trial, spent writing batches. Excludes fsyncs.
     pub write_ns: u64,
-    /// The size of the files of the engine on trial, in bytes.
+    /// The disk usage in bytes of the second storage engine, which is on trial.
     pub disk_bytes: u64,
 }
 
@@ -239,16 +239,16 @@ pub enum ShadowState {
     Filling,
     /// The engine on trial has all data except the queued writes, and is being compared with the primary engine.
     Following,
-    /// The engine on trial was too slow for the load, missed writes and has stopped.
+    /// The storage engine on trial could not keep up with the primary engine. It missed writes and has stopped.
     Behind,
-    /// The engine on trial has stopped with an error.
+    /// The second storage engine, which is on trial, has stopped with an error.
     Failed,
 }
 
 impl ShadowState {
     pub const ALL: [Self; 5] = [Self::Opening, Self::Filling, Self::Following, Self::Behind, Self::Failed];
 
-    /// The name of the state in metrics and status output.
+    /// The name of this life cycle state in metrics and status output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -260,7 +260,7 @@ impl ShadowState {
         }
     }
 
-    /// Whether the engine on trial has stopped taking writes.
+    /// Whether the second storage engine, which is on trial, has stopped taking writes.
     #[must_use]
     pub const fn has_ended(self) -> bool {
         matches!(self, Self::Behind | Self::Failed)
@@ -293,7 +293,7 @@ pub enum FreeSpace {
     Enough,
     /// The disk is so full that client writes are rejected, or soon will be. The engine must reclaim space at any cost.
     Low,
-    /// The remaining space is reserved for the epoch log, without which the node stops. The engine may only reclaim
-    /// space that needs no copying.
+    /// The remaining disk space is reserved for the Raft log of the cluster state. The node stops if it can't write
+    /// that log. The engine may only reclaim space that needs no copying.
     Exhausted,
 }

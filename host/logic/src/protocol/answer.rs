@@ -29,8 +29,8 @@ pub enum Answer {
     },
     /// The merged result of a read from R owners.
     Found {
-        /// The live versions, without tombstones and expired versions. Empty if the key is absent; several are
-        /// siblings.
+        /// The live versions, without tombstones and expired versions. Empty if the key is absent. More than one
+        /// version means that the key has siblings.
         versions: Vec<Version>,
         /// In causal keyspaces: the context of this read.
         context: Option<Context>,

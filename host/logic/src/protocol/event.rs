@@ -1,4 +1,4 @@
-//! The interface of the logic: every input that a node takes, and every effect that it emits.
+//! The interface of a node's state machine: every input that it takes, and every effect that it emits.
 
 use crate::cluster::{Entry, State};
 use crate::model::id::{Incarnation, NodeId, PartitionId};
@@ -43,7 +43,7 @@ pub enum Input {
     Scrub { partition: Option<PartitionId> },
 }
 
-/// An action that the server must carry out for the logic.
+/// An action that the server must carry out for the node's state machine, which does no I/O itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send a message to a peer. It may be lost.
@@ -54,6 +54,7 @@ pub enum Effect {
     Disk(Job),
     /// Reply to a client request.
     Reply { ticket: Ticket, reply: Reply },
-    /// Propose an entry for the epoch log. A proposal may be lost, so the node repeats it until the entry is applied.
+    /// Propose a change to the cluster state through Raft. A proposal may be lost, so the node repeats it until the
+    /// change is applied.
     Propose { entry: Entry },
 }

@@ -20,7 +20,7 @@ pub enum SyncAsk {
         /// A hash of the plugins that resolve conflicts in the compared keyspaces. Both owners must use the same
         /// plugins.
         plugin: u64,
-        /// The root digest of the compared records on the owner that started anti-entropy.
+        /// The root digest that the requesting owner computed over its records in the compared range.
         root: u128,
     },
     /// Asks which records differ in the hash buckets whose digests don't match. Each bucket is divided into slices, and
@@ -74,7 +74,7 @@ pub enum SyncAnswer {
         /// buckets.
         covered: u32,
     },
-    /// Records that the answering owner sends to the requesting owner, which may lack them.
+    /// Records that the requesting owner may lack.
     Records {
         records: Vec<(Key, Record)>,
         /// Whether the answer was truncated at the message size limit, so that more records remain.
@@ -105,7 +105,7 @@ pub enum SyncRefused {
     NotOwner,
     #[error("its store failed")]
     Store,
-    /// The two nodes have different rings in the same epoch. One of them has applied the epoch log incorrectly.
+    /// The two nodes have different rings in the same epoch, so one node's cluster state is wrong.
     #[error("its table of owners differs from ours in the same epoch")]
     RingMismatch,
 }
@@ -155,13 +155,13 @@ pub struct Prints {
 pub enum Work {
     /// Get the digest of each hash bucket of a partition from memory.
     Digests(Range),
-    /// Compute finer digests (one per slice) for as many of these hash buckets as fit into one message.
+    /// Divide each given hash bucket into slices, and compute one digest per slice. Stop when the digests fill one
+    /// message.
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
     /// Find the records that this node or the peer lacks, by comparing the peer's record hashes with the local records.
-    /// A partition handover sets `after`. The job then starts after that storage key, and finds only what the peer
-    /// lacks.
+    /// During a partition handover, the job resumes after the storage key `after`, and finds only what the peer lacks.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
     /// Read the records to send back to the peer:
     /// - Each record that the peer requested (`wants`).

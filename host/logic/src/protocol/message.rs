@@ -103,8 +103,8 @@ pub enum Message {
         request: Request,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: the incarnation that the owner had at the first attempt. If the owner has restarted since, it
-        /// must refuse the retry, because its deduplication cache is lost. Zero: skip this check.
+        /// For a retry: identifies the run of the owner's process that got the first attempt. If the owner has
+        /// restarted since, it must refuse the retry, because its deduplication cache is lost. Zero: skip this check.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
@@ -150,7 +150,7 @@ impl Message {
 /// How much of a record a read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Want {
-    /// The whole record.
+    /// The read returns the whole record, including its values.
     Record,
     /// Only the record's digest, to compare with another owner's record.
     Digest,
@@ -173,8 +173,9 @@ pub enum WriteOutcome {
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
-    /// The answer to [`Message::Dedup`]. If the owner has applied the operation, holds the dot of a version that
-    /// includes the operation, and the owner's record. `None`: the owner has no deduplication entry for it.
+    /// The answer to [`Message::Dedup`], which asks whether the owner has applied a retried operation. If so, the
+    /// answer holds the dot of a version that includes the operation, and the owner's record. `None`: the owner has no
+    /// deduplication entry for the operation.
     DedupAnswer(Option<(Dot, Record)>),
     /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),
@@ -265,8 +266,7 @@ pub enum Refused {
     Closed,
     #[error("its hints for other nodes have reached their limit")]
     HintsFull,
-    /// The owner's ring differs from the coordinator's in the same epoch. One of the two nodes has applied the epoch
-    /// log incorrectly.
+    /// The owner's ring differs from the coordinator's in the same epoch, so one node's cluster state is wrong.
     #[error("its table of owners differs from the coordinator's in the same epoch; the nodes' logs say what to do")]
     RingMismatch,
 }

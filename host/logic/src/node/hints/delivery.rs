@@ -41,8 +41,8 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // The hint's target no longer owns the partition. A hint that did not count towards a quorum is then obsolete.
-        // Other owners stored the write, and the new owner has copied their data.
+        // The hint's target no longer owns the partition. Drop the hint unless it counted towards a quorum. Other
+        // owners stored the write, and the new owner has copied their data.
         if !hint.counted {
             return None;
         }

@@ -2,8 +2,8 @@
 //! 5).
 //!
 //! A request must ask for a sloppy quorum. The coordinator chooses the fallback nodes among the reachable members that
-//! do not own the key, which may include itself. A hint on an owner never counts towards the quorum, because that node
-//! would count twice.
+//! do not own the key. The coordinator may be a fallback node too. A hint stored on an owner never counts towards the
+//! quorum, because that owner would count twice.
 
 use super::HintWaiter;
 use crate::cluster::MemberState;
@@ -129,7 +129,7 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Refuse hints until the epoch log has granted this node's incarnation. Only then does the node know the
+            // Refuse hints until the cluster has registered this start of the node. Only then does the node know the
             // minimum timestamp that tombstone GC requires of hints.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;

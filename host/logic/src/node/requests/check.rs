@@ -50,7 +50,8 @@ impl Node {
         }
     }
 
-    /// Checks that this node may coordinate writes: it has an incarnation, and its clock agrees with its peers.
+    /// Checks that this node may coordinate writes. The cluster must have registered this start of the node, and the
+    /// node's clock must agree with the peers' clocks.
     pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
         if self.incarnation.0 == 0 || !self.can_check_clock() {
             return Err(OpError::NotAdmitted);
@@ -83,7 +84,7 @@ impl Node {
         }
         let living = self.state.members.keys().copied().filter(|node| self.state.has_living(*node));
         let nodes: Vec<NodeId> = living.filter(|node| !self.supports(*node, level)).collect();
-        // If all members support the level, the leader is about to raise it.
+        // If all members support the required feature level, the cluster is about to enable it. So answer `Busy`.
         let soon = OpError::Busy { operations: self.operations() as u64 };
         Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
     }

@@ -38,8 +38,8 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
-/// A longer gap between two timer ticks means that the process was paused. This is shorter than the time that gossip
-/// takes to declare a node dead.
+/// If two timer ticks are further apart than this limit, the process was paused. The limit is shorter than the time
+/// that gossip takes to declare a node dead.
 const PAUSE_US: MonoUs = 1_500_000;
 /// After a process pause, the node treats all CRDT operations as possible retries for this long. An operation may have
 /// waited in a socket buffer during the pause.
@@ -130,7 +130,7 @@ impl Claims {
         Ok(())
     }
 
-    /// Whether this replica may still apply an attempt of an operation, because no later attempt has fenced it off.
+    /// Whether this replica may still apply an attempt of an operation. False once a later attempt has fenced it off.
     pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
         self.latest.get(&id).is_none_or(|latest| *latest <= claim)
     }
@@ -154,7 +154,8 @@ impl DedupOp {
 }
 
 impl Node {
-    /// Records when members were removed and when the ring changed. Both decide which nodes a retry must ask.
+    /// Records when members were removed and when the ring changed. These times determine which nodes may have applied
+    /// an earlier attempt of a retried operation.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
         // At startup the previous cluster state is empty, so every removed member seems newly removed. Skip the members
         // that left more than `KEPT_MS` ago, because retries are deduplicated only for that long.
@@ -186,7 +187,8 @@ impl Node {
         }
     }
 
-    /// Records when a peer reconnected. CRDT operations that started before this time are treated as possible retries.
+    /// Records when a peer reconnected. This node may have seemed dead until then, so CRDT operations that started
+    /// earlier are treated as possible retries.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
@@ -207,9 +209,9 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // The client's clock dated the operation, and a node's clock dated each replica's failure. So compare the two
-        // times with a margin of twice the maximum clock skew. This covers skew between nodes, and between a node and
-        // the client.
+        // The operation's creation time comes from the client's clock. A replica's failure time comes from a node's
+        // clock. So compare the two times with a margin of twice the maximum clock skew. The margin covers skew between
+        // nodes, and between a node and the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -261,8 +263,8 @@ impl Node {
         Ok(())
     }
 
-    /// Asks all replicas to fence off earlier attempts of an operation, with a timestamp greater than `above`. The
-    /// request gets a new tag, so answers to earlier rounds are ignored.
+    /// Asks all replicas to fence off earlier attempts of an operation. The fencing timestamp is greater than `above`.
+    /// The request gets a new tag, so answers to earlier requests are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.remove_op(tag) else { return };
@@ -345,7 +347,7 @@ impl Node {
             WriteOutcome::StaleTimestamp { .. } => {
                 self.finish(step, tag, Err(OpError::EarlierAttempt { silent: Vec::new() }));
             }
-            // Ignore all other answers. A timer will ask this replica again whether it has applied the operation.
+            // The answer does not show whether the replica has applied the operation. A timer will ask again.
             _ => {}
         }
         true
@@ -355,7 +357,8 @@ impl Node {
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
         let dedup = DedupResult { claim: op.claim, known, began: op.began };
-        // The quorum read starts as a separate operation, so it must pass the node's limit on running operations.
+        // The retry continues with a quorum read. That read is a new operation, so check the limit on running
+        // operations.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

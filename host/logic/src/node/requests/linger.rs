@@ -36,8 +36,8 @@ impl Node {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // Wait for late acknowledgements only if at least one pending owner is connected. If another owner
-                // reconnects during the wait, the write is sent there too.
+                // Wait for late acknowledgements only if at least one pending owner is connected. An owner that
+                // reconnects during the wait also gets the write.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
                 // Keep the write operation while the local store is allocating the write's dot. Hints and retries need
@@ -87,7 +87,7 @@ impl Node {
         self.remove_op(tag);
     }
 
-    /// Records under its request id that a write has an unknown outcome, so that a retry resumes the same write.
+    /// Marks the request id of a write as "outcome unknown", so that a retry resumes the same write.
     fn remember_unknown(&mut self, tag: Tag) {
         if let Some(Op { kind: Kind::Write { op, request: Some(request) }, .. }) = self.ops.get(&tag) {
             self.request_ids.end(*request, op.identity(), &Err(op.timed_out()));

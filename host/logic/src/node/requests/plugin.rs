@@ -7,8 +7,9 @@
 //! No plugin runs in this module, because a call may be slow. The writer thread applies operations
 //! ([`crate::replica`]). Calls for readers go through [`Job::Plugin`].
 //!
-//! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver is late or has no capacity,
-//! the read fails. Clients of such keyspaces expect no siblings, so a concurrent delete could not be shown.
+//! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver times out or has no capacity,
+//! the read fails instead. Clients of such a keyspace expect one value, and could see a value that was concurrently
+//! deleted.
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
@@ -106,7 +107,8 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the quorum read of an operation on a data type. For a retry, `dedup` reports on the earlier attempts.
+    /// Starts the quorum read of an operation on a data type. For a retry, `dedup` reports whether a replica has
+    /// already applied the operation.
     pub(crate) fn read_for_apply(
         &mut self,
         step: &mut Step<'_>,
@@ -118,7 +120,7 @@ impl Node {
         self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, dedup))
     }
 
-    /// Passes the versions that a quorum read returned on to the keyspace's plugin.
+    /// Handles the result of a quorum read: passes the versions to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
         // The plugin may have been stopped for repeated failures (quarantined) during the read.
@@ -261,9 +263,8 @@ impl Node {
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Returns whether this node forwarded or coordinated an earlier attempt of a CRDT operation. Returns `None` if
-    /// this node saw no earlier attempt. Also returns `None` if this node coordinated the attempt and is still an
-    /// owner.
+    /// Returns this node's role in an earlier attempt of a CRDT operation: forwarder or coordinator. Returns `None` if
+    /// this node saw no earlier attempt, or coordinated it and still owns the key.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);

@@ -70,7 +70,7 @@ impl Node {
         self.send_repairs(step, &key, repairs);
     }
 
-    /// Sends owners the versions of `key` that they lack.
+    /// Sends each stale owner its missing versions of `key`.
     pub(crate) fn send_repairs(&mut self, step: &mut Step<'_>, key: &Key, repairs: Vec<Repair>) {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// Whether another read repair may be sent to `owner`. The owner must be available, and the repairs in flight must
-    /// be below their limits. The last admitted record may overshoot the limits.
+    /// be below their limits. The new repair may then exceed those limits.
     fn may_repair(&self, owner: NodeId) -> bool {
         let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;

@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use log::{ChangeLog, Scope};
 
-/// For this time after its store has refused a write, a node serves no watches. The other owners serve them instead.
+/// How long a node serves no watch requests after its store has refused a write. The other owners take over.
 const STORE_PAUSE_US: u64 = 2_000_000;
 /// How often a node checks for partitions that are no longer watched.
 const SWEEP_US: u64 = 1_000_000;
@@ -56,8 +56,8 @@ impl Watches {
 pub(crate) struct WatchOp {
     poll: Poll,
     reset: bool,
-    /// The number of unfinished local writes that store versions found on other owners. The reply to the watcher waits
-    /// for these writes.
+    /// The number of unfinished local writes that copy missing versions from other owners. The node answers the watch
+    /// request only after these writes.
     writes: usize,
     answer: Option<Polled>,
 }
@@ -94,8 +94,8 @@ impl Node {
                 if self.watches.log.waiting() >= self.limits.watched_partitions_max {
                     return Err(OpError::Busy { operations: self.operations() as u64 });
                 }
-                // Let the long poll wait for only half of the time until its deadline. If another node forwarded the
-                // poll, the reply then reaches that node before its timeout.
+                // Wait for a change only until halfway to the request's deadline. If another node forwarded the
+                // request, the reply then arrives before that node times out.
                 let (tag, deadline) = (self.next_tag(), step.now.mono_us.midpoint(deadline));
                 self.watches.log.wait(tag, poll.span.clone());
                 self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
@@ -233,7 +233,8 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of a local write that [`Self::catch_up`] started to copy a missing version for a watcher.
+    /// Handles the outcome of a local write that copied a missing version from another owner for a watch request.
+    /// [`Self::catch_up`] starts these writes.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;

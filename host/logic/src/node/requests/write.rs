@@ -307,8 +307,8 @@ impl Node {
     /// answers to the earlier attempt are ignored.
     ///
     /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
-    /// the version keeps its dot. A client may already have overwritten the earlier attempt, and a new dot would
-    /// resurrect the value.
+    /// the version keeps its dot, because a client may already have overwritten the earlier attempt. A new dot would
+    /// resurrect the overwritten value.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));

@@ -1,4 +1,4 @@
-//! A write that reaches a replica late does not overtake a newer write of its key.
+//! Tests that a write that reaches a replica late does not overwrite a newer write of the same key.
 
 use crate::model::id::NodeId;
 use crate::model::limits::Limits;

@@ -26,7 +26,7 @@ fn put() -> Request {
     Request { sloppy: true, ..Request::new(operation) }
 }
 
-/// A cluster of five nodes with N = 3 and W = 2. Returns its state, the owners of the key, and the other nodes.
+/// Returns the state of a five-node cluster with N = 3 and W = 2, the owners of the key "k", and the other nodes.
 fn five() -> (State, [NodeId; 3], [NodeId; 2]) {
     let state = formed(5, (3, 2, 2));
     let owners: Vec<NodeId> = state.owners(key("k").place(PARTITION_BITS).partition, 3).to_vec();

@@ -28,7 +28,8 @@ pub enum GcWork {
     Flush,
     /// Remove tombstones and expired values.
     Purge(Purge),
-    /// Remove the deduplication receipts that are too old at `now_ms`. Resume after the key `after`, unless it is empty.
+    /// Remove the stored ids that deduplicate retried CRDT operations, if they are too old at `now_ms`. Resume after
+    /// the key `after`, unless it is empty.
     Receipts { now_ms: u64, after: Bytes },
 }
 
@@ -39,11 +40,11 @@ pub struct Purge {
     /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
     /// same writes up to the watermark.
     pub watermark: Watermark,
-    /// The purge horizon of the watermark's epoch. Without one, only last-write-wins tombstones are removed, as in
-    /// earlier releases.
+    /// The time and the epoch up to which expired values and records of causal keyspaces are purged. `None`: purge only
+    /// last-write-wins tombstones, as earlier releases did.
     pub horizon: Option<Horizon>,
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
-    /// Scan all records, because the partition's indexes may be incomplete.
+    /// Scan all records, because the partition's indexes of tombstones and expiring values may be incomplete.
     pub whole: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,
@@ -64,7 +65,7 @@ pub enum GcOutcome {
     HintPending(NodeId),
     Flushed,
     Purged {
-        /// The number of tombstone records that this step removed.
+        /// The number of tombstone records that this disk job removed.
         removed: u64,
         /// The key after which the next step resumes. `None`: the purge is complete, and that is recorded on disk.
         next: Option<Bytes>,

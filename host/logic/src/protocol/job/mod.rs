@@ -1,7 +1,7 @@
-//! Disk jobs: the asynchronous work that the logic starts on this node's store or plugins.
+//! Disk jobs: the asynchronous work that a node's state machine starts on the local store or on plugins.
 //!
-//! The logic emits a [`Job`], the server queues it by [`Job::queue`] and calls [`Job::run`], and the logic gets a
-//! [`Done`]. So a new kind of job needs no change in the server.
+//! The state machine emits a [`Job`]. The server queues the job by [`Job::queue`], calls [`Job::run`], and passes a
+//! [`Done`] back. So a new kind of job needs no change in the server.
 
 mod gc;
 mod hint;
@@ -159,8 +159,8 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // Report no changed keys for a dropped partition or keyspace. Watches on those keys have already ended,
-                // when the node lost the partition or the keyspace was dropped.
+                // Report no changed keys for a dropped partition or keyspace. The watches on those keys ended before
+                // this job ran.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },

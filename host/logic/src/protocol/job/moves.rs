@@ -35,7 +35,7 @@ pub enum MoveWork {
         /// The next keyspace id to be assigned. Every lower id that this node does not know belongs to a dropped
         /// keyspace.
         next: KeyspaceId,
-        /// The position at which the previous step of the removal ended. Empty for the first step.
+        /// The position at which the deletion of dropped keyspaces resumes. Empty: start at the beginning.
         from: Bytes,
     },
 }
@@ -62,16 +62,16 @@ pub enum MoveOutcome {
     Space(FreeSpace),
     /// One step of removing a partition's records has ended.
     Dropped {
-        /// The number of the partition's records that this step removed.
+        /// The number of the partition's records that this disk job removed.
         records: u64,
-        /// The key at which the next step of the removal resumes. `None`: no records are left.
+        /// The key at which the next disk job resumes deleting the partition's records. `None`: no records are left.
         next: Option<Bytes>,
     },
     /// One step of removing the records of dropped keyspaces has ended.
     Swept {
-        /// The number of records of dropped keyspaces that this step removed.
+        /// The number of records of dropped keyspaces that this disk job removed.
         records: u64,
-        /// The key at which the next step of the removal resumes. `None`: no records are left.
+        /// The key at which the next disk job resumes deleting dropped keyspaces. `None`: no records are left.
         next: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.

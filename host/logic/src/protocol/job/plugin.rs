@@ -30,7 +30,8 @@ pub enum PluginInput {
         /// The client's query, in the data type's own format.
         text: Bytes,
     },
-    /// States of a data type that an export needs as one state. The result is a [`PluginOutput::View`].
+    /// Concurrent CRDT states of one key, to be merged into one state for a data export. The result is a
+    /// [`PluginOutput::View`].
     Join(Vec<Bytes>),
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),

@@ -65,12 +65,13 @@ pub struct Apply {
     pub wall_ms: u64,
     /// Neither the request nor the keyspace sets a lifetime, so an existing value keeps its expiry.
     pub keeps_expiry: bool,
-    /// All members can read the lineage of a version ([`crate::model::lineage`]), so a new value gets one.
+    /// Whether a new CRDT value records its creation time, which deletes need ([`crate::model::lineage`]). Set once all
+    /// members can read that format.
     pub with_lineage: bool,
 }
 
 impl Apply {
-    /// A write to a data type without a quorum read, a client or a clock.
+    /// Creates a write to a data type from `action` alone. All other fields are empty or zero.
     #[must_use]
     pub const fn new(action: ApplyAction) -> Self {
         Self { seen: Vec::new(), action, connection: 0, wall_ms: 0, keeps_expiry: false, with_lineage: false }
@@ -84,7 +85,7 @@ pub enum ApplyAction {
     Operate(Bytes),
     /// Delete the value, so that the next operation starts from an empty state.
     Delete,
-    /// Delete the value, and store this state instead.
+    /// Delete the CRDT value, and store the given CRDT state instead.
     Replace(Bytes),
     /// Replicate the existing CRDT state again. An earlier attempt applied the operation under this dot, but may have
     /// missed its quorum.

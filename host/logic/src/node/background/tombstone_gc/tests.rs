@@ -1,4 +1,4 @@
-//! Follows a delete from its epoch to its purge in a small test cluster. `tests/sim` tests tombstone GC under faults.
+//! Tests tombstone GC in a small cluster, from a delete to the purge of its tombstone. `tests/sim` adds faults.
 
 use super::*;
 use crate::model::context::Context;

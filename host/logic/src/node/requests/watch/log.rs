@@ -83,8 +83,9 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Changes of these keys were not logged until now, so a watcher with an existing cursor may have missed
-            // some. Advance the log's position by one, so that all existing cursors for these keys count as too old.
+            // Changes in the watched key range were not logged until now, so a client with an existing cursor may have
+            // missed some. Advance the log's position by one, so that all existing cursors for the range count as too
+            // old.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
@@ -136,7 +137,7 @@ impl ChangeLog {
         woken
     }
 
-    /// Stops logging the partitions and buckets that no watcher has polled since `since_us`.
+    /// Stops logging the changes of partitions and hash buckets that had no watch request since `since_us`.
     pub(super) fn close_unpolled(&mut self, since_us: MonoUs) {
         self.remove(|_, feed| feed.waiting.is_empty() && feed.polled_us < since_us);
     }
