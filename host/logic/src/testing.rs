@@ -332,7 +332,7 @@ fn words(siblings: &Siblings) -> Merged {
     Merged::Value(words.into_iter().collect::<Vec<_>>().join(&b' ').into())
 }
 
-/// A test data type: a grow-only set with one line for each operation, which has the dot and the operation's text.
+/// A test data type: a grow-only set of lines. Each operation adds one line with the operation's dot and text.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tallies;
 
@@ -399,7 +399,7 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
     }
 }
 
-/// The outcome of a local write whose dot got this counter.
+/// Builds the outcome of a local write that was allocated a dot with the given `counter`.
 pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
     WriteOutcome::DotAllocated(crate::index::dots::Allocated { counter, skipped: 0 })
 }

@@ -1,4 +1,5 @@
-//! Everything that enters or leaves the logic: client requests, messages between nodes, disk jobs, inputs and effects.
+//! The input and output types of a node's state machine: client requests, messages between nodes, disk jobs, events and
+//! effects.
 
 pub mod exchange;
 pub mod page;

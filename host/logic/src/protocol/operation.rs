@@ -1,7 +1,8 @@
 //! The operations that clients request, and their properties.
 //!
-//! Rate limits, the audit log, metrics, rights and forwarding all use these properties, and do not match on
-//! [`Operation`]. No match here has a wildcard arm, so the compiler reports every property that a new operation lacks.
+//! Rate limits, the audit log, metrics, access rights and forwarding read these properties instead of inspecting
+//! [`Operation`] themselves. No `match` in this module has a wildcard arm. So a new operation compiles only when all
+//! its properties are defined.
 
 use crate::cluster::access::Right;
 use crate::cluster::{PURGE_LEVEL, QUERIES_LEVEL};

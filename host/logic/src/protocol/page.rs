@@ -124,9 +124,10 @@ pub enum Show {
     Keys,
     /// Each distinct partition key, with only its first sort key.
     PartitionKeys,
-    /// Only the number of keys.
+    /// The range read or scan returns only the number of keys.
     Count,
-    /// Like `Values`, but a value of a data type is its stored state. [`Operation::PutState`] takes that state.
+    /// Like `Values`, but a key of a data type (CRDT) returns its stored CRDT state. A client can write that state back
+    /// with [`Operation::PutState`].
     ///
     /// [`Operation::PutState`]: crate::protocol::operation::Operation::PutState
     States,
@@ -203,7 +204,8 @@ pub struct Row {
 /// An owner's answer to a [`PageAsk`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// The owner's records that are missing or different on the coordinator, in the order in which the page was read.
+    /// The owner's records that the coordinator lacks, or has in a different version. They are sorted in the direction
+    /// of the range read.
     pub rows: Vec<Row>,
     /// The coordinator's records that the owner could not confirm, as indices into [`PageAsk::known`]. The owner's
     /// record differs, is absent, or comes after the last key that the owner read.
@@ -262,8 +264,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // `next` has the partition key `p` plus a zero byte, and must be outside the key range of `p`. So `next`
-            // must be in another hash bucket, or sort at or after `end`.
+            // Appending a zero byte gives a different partition key. Its engine key must be outside the original
+            // partition key's range: either in another hash bucket, or at or after the end of that range.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

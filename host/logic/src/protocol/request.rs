@@ -21,7 +21,8 @@ pub struct Request {
     pub ttl_ms: Option<u64>,
     /// When the value of a put expires, in Unix milliseconds. It overrides `ttl_ms`. Zero: the value does not expire.
     pub expires_ms: Option<u64>,
-    /// An idempotency key that the client chooses, so that a write that it retries on the same node is applied once.
+    /// An idempotency key that the client chooses. If the client retries a write on the same node, the write is applied
+    /// only once.
     pub request_id: Option<u128>,
     /// The client sent this request before, to this node or to another one.
     pub retried: bool,

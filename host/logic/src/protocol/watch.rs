@@ -25,7 +25,8 @@ pub struct Poll {
 /// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// If the watcher switches to another owner, that owner must send all changes since this point.
+    /// The point in history from which the watcher may have missed changes. If the watcher switches to another owner,
+    /// the new owner must send all later changes.
     pub since: Since,
     /// The change log that the watcher follows. `None`: the watcher has not polled yet.
     pub source: Option<Source>,
@@ -40,7 +41,8 @@ impl Cursor {
         Self { since: if existing { Since::Ever } else { Since::Now }, source: None, pass: None }
     }
 
-    /// Whether the watch is established: it follows an owner, and any initial read of existing keys is complete.
+    /// Whether the watch is established: the watcher has polled an owner, and has received the existing keys if it
+    /// requested them.
     #[must_use]
     pub const fn is_live(&self) -> bool {
         matches!(self.since, Since::Watermark(_))
@@ -64,7 +66,8 @@ pub enum Since {
 pub struct Source {
     /// The owner whose change log the watcher follows.
     pub node: NodeId,
-    /// The owner's incarnation. It identifies the change log, which is lost when the owner restarts.
+    /// Identifies the owner's current process. A restart changes this number, and discards the owner's in-memory change
+    /// log.
     pub incarnation: Incarnation,
     /// The first entry of the change log that the watcher has not received.
     pub position: u64,
@@ -79,7 +82,8 @@ pub struct Pass {
     /// The position in the owner's change log at which this read stops (exclusive). If `None`, the owner finds the
     /// changes by scanning its store instead.
     pub upto: Option<u64>,
-    /// The value that [`Cursor::since`] takes once the watcher has received the last page of changes.
+    /// The point in history up to which the watcher is up to date after the last page of changes. It then becomes the
+    /// new [`Cursor::since`].
     pub then: Since,
 }
 

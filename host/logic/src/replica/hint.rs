@@ -2,16 +2,16 @@
 //!
 //! ```text
 //! key   = u64 owner | u16 partition | u64 epoch | u64 clock | u64 node, u64 incarnation, u64 counter, all big-endian
-//! value = 1 or, where it counted towards a quorum, 2 | u32 keyspace | u32 length, partition key | u32 length, sort key
-//! | u64 hash of key and all this | record
+//! value = u8 format | u32 keyspace | u32 length, partition key | u32 length, sort key | u64 hash | record
 //! ```
 //!
-//! The record contains the hinted version and its superseded dots, in the checksummed format of
+//! The format is 2 if the hint counted towards a quorum, otherwise 1. The hash covers the key and the preceding fields
+//! of the value. The record contains the hinted version and its superseded dots, in the checksummed format of
 //! [`crate::model::record`].
 //!
 //! A hint that counted towards a quorum is as durable as the write requested. Other changes need no fsync. If a power
-//! cut loses a hint, anti-entropy repairs the difference. If it brings a delivered hint back, the owner already has the
-//! write.
+//! cut loses a hint, anti-entropy repairs the difference. If a power cut brings a delivered hint back, the owner
+//! already has the write.
 
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
@@ -159,7 +159,7 @@ fn removal(id: &HintId) -> Change {
     Change::Delete { table: Table::Hints, key: id.engine_key() }
 }
 
-/// Stores and deletes of hints that [`flush`] will commit as one batch.
+/// The pending insertions and deletions of hints. [`flush`] commits them as one batch.
 #[derive(Default)]
 struct Waiting<'a> {
     batch: Batch,

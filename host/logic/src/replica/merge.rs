@@ -68,7 +68,7 @@ struct Slot {
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
     superseded: Context,
-    /// Whether this group commit added to the record's superseded dots.
+    /// Whether this group commit marked more of the record's dots as superseded.
     superseded_grew: bool,
     changed: bool,
     jobs: Vec<usize>,
@@ -327,8 +327,8 @@ impl Slot {
         outcome
     }
 
-    /// Returns the highest dot counter that the writing node has used in its current incarnation. Searches both the
-    /// record and the write's causal context.
+    /// Returns the highest dot counter that the writing node has used since it last started. Searches both the record
+    /// and the write's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -386,7 +386,7 @@ impl Slot {
         }
     }
 
-    /// Builds the record to write, or returns `None` if it is unchanged. Reads missing values from the store.
+    /// Builds the record to write, or returns `None` if the merge changed nothing. Reads missing values from the store.
     fn record(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Option<Record>, Refused> {
         if let Some(refused) = self.failed {
             return Err(refused);
@@ -429,7 +429,7 @@ impl Slot {
         meta
     }
 
-    /// Appends the changes that make the tombstone index and the expiry index list the new record.
+    /// Updates the record's entries in the tombstone index and the expiry index, by appending changes to `batch`.
     fn index(&self, key: &[u8], record: &Record, batch: &mut Batch) {
         let entries = PurgeEntries::of(record);
         if entries.expires_s != self.expires_s {
@@ -517,8 +517,8 @@ fn describe(rows: impl Iterator<Item = Row>, columns: &mut Columns) {
     columns.close();
 }
 
-/// Merges the records that several owners returned for a read. Drops superseded versions, then runs the keyspace's
-/// resolver if it needs only metadata.
+/// Merges the records that several owners returned for a read, and drops superseded versions. A resolver that needs
+/// only metadata then resolves any remaining conflict.
 #[must_use]
 pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<Item = Record>) -> Record {
     let mut merged = Record::default();

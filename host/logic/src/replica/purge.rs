@@ -135,7 +135,8 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
 }
 
 impl Part<'_> {
-    /// Reads the next index entries that are due: first those of tombstones, then those of expired values.
+    /// Reads the next index entries whose records may be old enough to purge. Reads the tombstone index first, and then
+    /// the expiry index.
     fn due_entries(&self) -> Result<Vec<Bytes>, StoreError> {
         let Purge { partition, watermark, horizon, after, .. } = self.purge;
         let expired = horizon.map(|horizon| expiry::entries_span(*partition, horizon.expired_ms));
@@ -152,7 +153,8 @@ impl Part<'_> {
         Ok(keys)
     }
 
-    /// Purges by following the indexes. Returns the key after which the next job resumes.
+    /// Purges the records that the tombstone index and the expiry index list. Returns the key after which the next job
+    /// resumes.
     fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
         let keys = self.due_entries()?;
         let (mut bytes, mut last, mut more) = (0, None, keys.len() == PART_MAX);
@@ -172,12 +174,13 @@ impl Part<'_> {
                 self.batch.push(Change::Delete { table: Table::Digests, key: key.clone() });
             }
         }
-        // The entry that led to a purged record is in the batch twice. Engines need not see that.
+        // Purging a record adds the deletion of its index entry to the batch twice. Remove the duplicate.
         self.batch.dedup();
         Ok(last.filter(|_| more))
     }
 
-    /// Purges by scanning all records, and indexes the others. Returns the key after which the next job resumes.
+    /// Scans all records of the partition. Purges those that are old enough, and indexes those that a later purge must
+    /// revisit. Returns the key after which the next job resumes.
     fn purge_by_scan(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
@@ -196,15 +199,16 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
-    /// Adds the deletion of a record to the batch if its keyspace's rule allows that.
+    /// Adds the deletion of a record to the batch, if the keyspace's purge rule allows the deletion.
     ///
-    /// Returns the index entries that a later purge needs to find the record. Returns `None` if the record is damaged.
+    /// Returns the index entries that must remain, so that a later purge finds a record that was kept. Returns `None`
+    /// if the record is damaged.
     fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Option<PurgeEntries> {
         let keyspace = Key::from_engine_key(engine_key).map(|key| key.keyspace);
         let Some((keyspace, rule)) = keyspace.and_then(|id| Some((id, *self.purge.rules.get(&id)?))) else {
             return Some(PurgeEntries::default());
         };
-        // The digests can't account for a record of a keyspace that they don't know yet.
+        // Skip the record if the anti-entropy digests don't track its keyspace yet. A purge could not update them.
         self.ports.digests.copies(keyspace)?;
         let record = Record::decode(value).ok()?;
         let entries = PurgeEntries::of(&record);

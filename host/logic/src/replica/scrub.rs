@@ -66,7 +66,8 @@ pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
     }
 }
 
-/// Lists the restored records that have not been compared with the other owners yet. A node loads this list at startup.
+/// Lists the records that scrub has restored, but has not compared with the other owners yet. A node loads this list at
+/// startup.
 ///
 /// # Errors
 /// When the store can't read.
@@ -109,7 +110,7 @@ enum Seen {
     Versions(KeyspaceId, Vec<crate::index::metadata::Row>),
     /// The record is malformed or fails its checksum.
     Damaged,
-    /// The record is from a later release, so it is not a disk fault.
+    /// The record has a later release's format, or an unrecognized key. Scrub does not count the record as damaged.
     Unknown,
 }
 

@@ -25,9 +25,9 @@ mod typed;
 pub const SAMPLES_MAX: usize = 16;
 /// The maximum number of example conflicts that are kept for all keyspaces together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
-/// The maximum number of versions that an example conflict shows.
+/// The maximum number of versions that are shown for one example conflict in the report of a resolver trial.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
-/// The maximum number of bytes of a merged value that an example conflict shows.
+/// The report of a resolver trial truncates each merged value to this many bytes.
 pub const SAMPLE_BYTES_MAX: usize = 64;
 
 /// Resolved conflicts of one keyspace, which its shadow plugin (a plugin on trial) should resolve for comparison.
@@ -43,7 +43,7 @@ pub struct Trial {
 enum Resolved {
     /// Conflicts that an owner resolved from the metadata of the versions.
     Metadata { keys: Vec<Key>, conflicts: Columns, verdicts: Vec<Verdict> },
-    /// A conflict that a value resolver merged, for a write or a read.
+    /// A conflict that the resolver merged from the siblings' values, during a write or a read.
     Values { key: Key, siblings: Siblings, merged: Merged },
     /// An operation or a query on a data type.
     DataType { key: Key, called: Called },
@@ -126,8 +126,8 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Collects a conflict that the active resolver decided from metadata alone, so that the keyspace's shadow plugin
-    /// can resolve it too. Does nothing without a shadow plugin.
+    /// Saves a conflict that the active resolver decided from metadata alone. The keyspace's plugin on trial later
+    /// repeats the decision. Does nothing if no plugin is on trial.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -146,14 +146,14 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Collects a conflict that the active resolver decided from the siblings' values, so that the keyspace's shadow
-    /// plugin can resolve it too. Does nothing without a shadow plugin.
+    /// Saves a conflict that the active resolver decided from the siblings' values. The keyspace's plugin on trial
+    /// later repeats the decision. Does nothing if no plugin is on trial.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Collects an operation that the data type plugin `active` applied, so that the keyspace's shadow plugin can apply
-    /// it too. Does nothing without a shadow plugin.
+    /// Saves an operation that the active data type plugin applied. The keyspace's plugin on trial later repeats the
+    /// operation. Does nothing if no plugin is on trial.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -180,7 +180,6 @@ impl Trial {
         Some(Self { keyspace, shadow, resolved })
     }
 
-    /// The number of conflicts in this trial.
     #[must_use]
     pub fn conflicts(&self) -> u64 {
         match &self.resolved {
@@ -206,7 +205,7 @@ impl Trial {
         }
     }
 
-    /// The last conflict of this trial, with the active resolver's verdict. `None` if the plugin is a data type.
+    /// The last of the saved conflicts, with the active resolver's verdict. `None` if the plugin is a data type.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {
@@ -379,8 +378,8 @@ impl TrialReport {
 }
 
 impl TrialLog {
-    /// Starts a report for each new pair of active and shadow plugin. Deletes the reports of pairs that are no longer
-    /// compared.
+    /// Starts a report for each new plugin trial, which compares a candidate with a keyspace's active plugin. Deletes
+    /// the reports of trials that have ended.
     pub fn set_shadows(&mut self, shadows: &Shadows) {
         self.0.retain(|keyspace, report| shadows.get(keyspace).is_some_and(|shadow| report.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
@@ -388,7 +387,8 @@ impl TrialLog {
         }
     }
 
-    /// Adds a shadow plugin's result to the keyspace's report, unless that plugin's trial has changed or ended.
+    /// Adds the results of a plugin on trial to the keyspace's report. Ignores the results if the trial has changed or
+    /// ended.
     pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
         let Some(report) = self.report(trial) else { return };
         report.stats.conflicts += findings.conflicts;

@@ -52,17 +52,17 @@ pub enum SyncAction {
     Done(End),
 }
 
-/// How a session ended.
+/// How an anti-entropy session ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
     /// The two owners already had equal records.
     Clean,
-    /// The session repaired every difference that it found.
+    /// The two owners had differences, and all that were found are repaired.
     Repaired,
     /// The anti-entropy session ended, but some transferred records were not stored. Either the new owner of a moving
     /// partition refused some records, or the local disk repeatedly refused all records.
     Partial,
-    /// The session reached its limit on requests. The next session repairs the rest.
+    /// The anti-entropy session reached its limit on requests. The next session repairs the remaining differences.
     StepLimit,
     /// The peer resolves conflicts with different plugins. An operator must intervene.
     PluginDrift,
@@ -85,7 +85,7 @@ impl End {
     }
 }
 
-/// Counters of one session.
+/// Counters of one anti-entropy session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SessionStats {
     /// The number of round trips between the two owners.
@@ -404,8 +404,8 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Advances the sending of local records to the engine key `next`. Discards the peer's fingerprints for the hash
-    /// buckets that are completely sent.
+    /// Records that this node has sent its records up to the engine key `next`. Discards the peer's fingerprints for
+    /// each hash bucket that is completely sent.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -444,9 +444,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // The peer does not send a requested record that has changed since the peer listed its fingerprint. Compare
-        // that record's bucket again in two cases: a partition move needs every record, or the peer has truncated an
-        // answer.
+        // The peer skips a requested record if the record has changed since the comparison. Compare the buckets of
+        // skipped records again if the partition is moving, because a move needs every record. Also compare them again
+        // if the peer has truncated an answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -456,8 +456,9 @@ impl Session {
         self.received_upto = if more { next } else { Bytes::new() };
     }
 
-    /// Queues a bucket for another comparison. A frequently written record can change between every comparison and
-    /// fetch. So after [`ATTEMPTS_MAX`] attempts, the whole bucket is fetched instead.
+    /// Queues a hash bucket so that anti-entropy compares it with the peer again. A frequently written record may
+    /// change each time before this node fetches it. So after [`ATTEMPTS_MAX`] attempts, this node fetches the whole
+    /// bucket instead.
     fn compare_again(&mut self, bucket: u16) {
         let times = self.replaced.entry(bucket).or_default();
         *times += 1;
@@ -491,7 +492,7 @@ impl Session {
     }
 }
 
-/// Appends to the queue `plan` each of the hash buckets that is not in the queue yet.
+/// Appends hash buckets to the queue `plan`, skipping buckets that are already queued.
 fn requeue(plan: &mut VecDeque<u16>, buckets: impl Iterator<Item = u16>) {
     for bucket in buckets {
         if !plan.contains(&bucket) {

@@ -81,7 +81,7 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// Starts both servers.
+    /// Starts the gRPC server and the HTTP server.
     pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, CallQueues) {
         let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
@@ -132,7 +132,7 @@ impl Front {
         (Self { handle, log, surfaces, stop }, CallQueues { calls: call_queue, operators: operator_queue })
     }
 
-    /// Connects the servers to the epoch log, after it has started.
+    /// Connects the gRPC and HTTP servers to the epoch log, once the log has started.
     pub(super) fn attach_log(&self, log: Arc<dyn EpochLog>) {
         self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());

@@ -234,7 +234,8 @@ impl Booted {
             control,
             Stopping::new(peers_stopped),
         ));
-        // The event loop stops after the client ports, because it must answer their remaining requests.
+        // Stop the event loop only after the client ports have closed. The event loop must answer the requests that are
+        // still in flight.
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The capacity of the queue of proposals.
+/// The maximum number of entries that wait to be proposed to the epoch log.
 const WAITING_MAX: usize = 16;
 
 pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle>) -> mpsc::Sender<Entry> {
@@ -23,8 +23,9 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
             drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
-            // Once the entry `Left` is applied, this node can't serve requests. So delay that entry until the drain
-            // period ends, during which the node still serves but reports that it is not ready.
+            // The log entry `Left` removes this node from the cluster, so the node can't serve requests afterwards.
+            // Delay that entry until the drain period ends. Meanwhile the node still serves, but reports that it is not
+            // ready.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

@@ -18,15 +18,17 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The value of a key from which a write to a data type starts.
+/// The current value of a data type's key, before a write is applied.
 struct Base {
-    /// The states that are neither deleted nor expired.
+    /// The key's CRDT states that are neither deleted nor expired.
     states: Vec<Bytes>,
-    /// The lineage of a state that continues this value.
+    /// The value's creation time, and the time before which older values count as deleted. An updated CRDT state
+    /// inherits both times.
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// A cutoff that deletes all the states, and the states of concurrent operations that build on them.
+    /// The timestamp that a delete of this value stores. All values created before that timestamp count as deleted,
+    /// even if a concurrent operation has updated them.
     cutoff_all: Hlc,
 }
 
@@ -83,8 +85,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // An earlier error, such as a failed read, means that all writes to this record will be refused. `Stored`
-            // is only a placeholder here: the function `merge_group` replaces it with the refusal.
+            // After an earlier error, such as a failed read, all writes to this record are refused. The outcome
+            // `Stored` is only a placeholder, which the function `merge_group` replaces with the refusal.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -142,7 +144,8 @@ impl Slot {
         WriteOutcome::Applied { version: Box::new(version), superseded, reply }
     }
 
-    /// Computes what the new version with this dot contains. Calls the data type, except for a tombstone.
+    /// Computes the content of the version that a write to a data type creates. Calls the data type plugin, unless the
+    /// new version is a tombstone.
     fn content(
         &self,
         (job, apply, action): (&WriteJob, &Apply, &ApplyAction),
@@ -164,14 +167,14 @@ impl Slot {
             }
             ApplyAction::Delete => Ok(Content::tombstone(cutoff_all)),
             ApplyAction::Replace(state) => {
-                // Join the state with itself, so that the plugin must decode it.
+                // Validate the client's CRDT state: joining the state with itself forces the plugin to decode it.
                 let state = ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
                     TypeError::Failed(reason) => TypeError::Refused(format!("it can't read this state: {reason}")),
                     error => error,
                 })?;
                 Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
             }
-            // The value was deleted or has expired since the first attempt.
+            // This write is a retry, and the value was deleted or has expired since the write's first attempt.
             ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
             ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
                 ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
@@ -187,15 +190,16 @@ impl Slot {
         }
     }
 
-    /// Looks up the deduplication entry that shows that the job's data type operation was already applied. Searches the
-    /// current group commit first, and then the store.
+    /// Looks up the deduplication entry of the job's data type operation. An entry means that the operation was already
+    /// applied. Searches the current group commit first, and then the store.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = job.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
     }
 
-    /// Answers a deduplication query for an operation that this replica has stored. The answer includes the record.
+    /// Reports that this replica has already stored a retried data type operation. The answer includes the operation's
+    /// dot and the current record.
     fn dedup(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
         match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
             Ok(versions) => {
@@ -207,11 +211,11 @@ impl Slot {
         }
     }
 
-    /// Collects the versions that a write starts from. They come from two sources: the local record and the
-    /// coordinator's quorum read.
+    /// Collects the versions to which a write is applied. They come from the local record and from the coordinator's
+    /// quorum read.
     ///
-    /// A version from one source is omitted if the other source has superseded that version. The read's causal context
-    /// covers the versions that the read returned, but those versions do not count as superseded.
+    /// Versions that either source has superseded are omitted. A version that the quorum read returned does not count
+    /// as superseded by that read, although the read's causal context covers it.
     fn inputs(&self, mut held: Vec<Version>, job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Version> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));

@@ -116,8 +116,8 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Of the five keyspaces, the digest table keeps the first and the third. The sweep must delete the two other
-        // keyspaces whose ids are below `next`. The fifth keyspace counts as newly created, and must keep its records.
+        // Drop the second and the fourth of the five keyspaces. The sweep must delete their records. The fifth keyspace
+        // is missing from the digest table too, but its high id marks it as newly created. So its records must stay.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

@@ -1,19 +1,22 @@
 //! Tests whether the tombstones of a custom resolver can be purged.
 //!
-//! A GC watermark shows that no earlier write can arrive. Later writes still can, so a tombstone is only needless if it
-//! would lose against all of them. The probe tries that on a fixed set of conflicts, so all nodes get the same result.
+//! After the GC watermark has passed a tombstone, only later writes can arrive. So the tombstone can be purged only if
+//! it would lose against every later write. This module runs the resolver on test conflicts between a tombstone and a
+//! later write. The conflicts are fixed, so all nodes get the same result.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::model::time::Hlc;
 use crate::port::{Columns, Resolve, ResolverHash, Verdict};
 use alloc::vec::Vec;
 
-/// The timestamp of the tombstone in each conflict of the probe.
+/// The timestamp of the tombstone in each test conflict.
 const DELETED: Hlc = Hlc::from_ms(1_800_000_000_000);
-/// The delays of the later write: one tick of the clock, then a millisecond, a second, an hour and a year.
+/// The delays between the tombstone and the competing write in the test conflicts: one clock tick, a millisecond, a
+/// second, an hour and a year.
 const DELAYS: [Hlc; 5] =
     [Hlc(1), Hlc::from_ms(1), Hlc::from_ms(1_000), Hlc::from_ms(3_600_000), Hlc::from_ms(31_536_000_000)];
-/// The size and the hash of the later write's value. `None` is another tombstone.
+/// The size and the hash of each value that competes with the tombstone in a test conflict. `None` stands for a second
+/// tombstone.
 const VALUES: [Option<(u32, u64)>; 6] = [
     None,
     Some((0, 0x2D06_8005_38D3_94C2)),
@@ -23,8 +26,8 @@ const VALUES: [Option<(u32, u64)>; 6] = [
     Some((100, 1 << 63)),
 ];
 
-/// Whether a resolver that decides by metadata lets every later write of the probe win over a tombstone. Returns `None`
-/// if the resolver fails, is in quarantine, or is not on this node.
+/// Runs a metadata-only resolver on test conflicts between a tombstone and a later write. Returns whether the later
+/// write always wins. Returns `None` if the resolver fails, is in quarantine, or is not on this node.
 #[must_use]
 pub fn yields_to_later_writes(resolve: &dyn Resolve, resolver: ResolverHash) -> Option<bool> {
     if resolver == ResolverHash::NONE {

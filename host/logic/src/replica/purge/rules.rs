@@ -33,7 +33,7 @@ pub(super) struct Rules<'a> {
     watermark: Watermark,
     horizon: Option<Horizon>,
     resolve: &'a dyn Resolve,
-    /// The result of [`yields_to_later_writes`] for each resolver that this job has needed.
+    /// Caches, for each resolver, whether later writes always win over a tombstone ([`yields_to_later_writes`]).
     probed: BTreeMap<ResolverHash, Option<bool>>,
 }
 
@@ -48,8 +48,9 @@ impl<'a> Rules<'a> {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
-            // Without a horizon, an owner may run a release that keeps these records. The first purge with a horizon
-            // scans the whole partition, and finds them again.
+            // Without a purge horizon (an agreed time and epoch), another owner may run an older release that can't
+            // purge this record. So keep the record. The first purge with a horizon scans the whole partition, and
+            // finds the record again.
             (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
         }
     }
@@ -58,7 +59,8 @@ impl<'a> Rules<'a> {
         self.watermark.covers(version.epoch, version.written)
     }
 
-    /// An expired value hides all earlier versions, just as a tombstone does. So it needs the same watermark.
+    /// An expired value hides all earlier versions, just as a tombstone does. So an expired value is also purged only
+    /// after the GC watermark has passed it.
     fn by_latest(&self, latest: &Version) -> Verdict {
         if latest.is_absent(self.horizon.map_or(0, |horizon| horizon.expired_ms)) {
             Verdict::purge_if(self.is_covered(latest))
@@ -77,7 +79,8 @@ impl<'a> Rules<'a> {
         let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);
         let epoch = if hides_others { horizon.causal } else { self.watermark.epoch };
         let watermark = Watermark { epoch, ..self.watermark };
-        // Other owners purge the record a moment later. Its cutoff must not delete a value that is created in between.
+        // A CRDT's tombstone deletes all values created before its cutoff time. Wait until the GC watermark has passed
+        // that time too. Otherwise an owner that purges a moment later could delete a newly created value.
         Verdict::purge_if(versions.iter().all(|v| watermark.covers(v.epoch, v.written.max(v.lineage.cutoff))))
     }
 

@@ -21,12 +21,13 @@ fn write(disk: &Disk, name: &str, (epoch, timestamp): (u64, u64), value: Option<
     assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0[0].is_stored());
 }
 
-/// Purges all partitions without a horizon, and returns the number of removed records.
+/// Purges the tombstones of all partitions up to `watermark`. Returns the number of removed records.
 fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
     purge_with(disk, (watermark, None), whole, FakeResolver::Work)
 }
 
-/// Purges all partitions with the horizon `(expired_ms, causal epoch)`, and returns the number of removed records.
+/// Purges all partitions, including values that expired by `expired_ms` and causal records up to the epoch `causal`.
+/// Returns the number of removed records.
 fn purge_to(disk: &Disk, watermark: Watermark, (expired_ms, causal): (u64, u64)) -> u64 {
     purge_with(disk, (watermark, Some(Horizon { expired_ms, causal: Epoch(causal) })), false, FakeResolver::Work)
 }

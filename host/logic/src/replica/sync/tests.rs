@@ -464,8 +464,8 @@ fn the_next_session_recovers_from_a_link_lost_at_any_message() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Anti-entropy makes two owners with arbitrary records equal. Each owner starts one session for each group of
-    /// epochs that is compared separately.
+    /// Anti-entropy makes two owners with arbitrary records equal. Each owner starts three sessions: for the records of
+    /// the current epoch, of the previous epoch, and of all older epochs.
     #[test]
     fn owners_become_equal(
         left in prop::collection::vec((0usize..400, 1u64..4, 1u64..1_000), 0..300),

@@ -69,8 +69,8 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Check that the reply fits the memory limit for responses that clients have not read. The memory can be
-        // released at once, because the gRPC response body reserves the memory again before this task yields.
+        // Unread responses have a memory limit. Reserve memory only to check that this reply fits. The gRPC response
+        // body makes its own reservation before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }
@@ -107,8 +107,8 @@ impl Kv for KvService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.get(message)).await?;
         match convert::found(reply, &signer) {
-            // If a missing key has a large causal context, send a normal response instead of an error. Error details
-            // travel in headers, which clients limit to a few KiB.
+            // A not-found error carries the key's causal context in headers, which clients limit to a few KiB. So if
+            // the context is large, send a normal response instead of the error.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
                 Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
             }

@@ -194,16 +194,16 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Leave error results out of the estimate of result sizes. An error is small, but may replace a result that
-            // was too large to send.
+            // Ignore errors when estimating the size of results. A small error may stand for a result that was too
+            // large to send, and would wrongly lower the estimate.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
                 // Lower the estimate of result sizes by 1/128 per result. One large result is then forgotten after a
                 // few hundred small results.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Removing a result from the queue releases its memory reservation. The memory limit still holds, because
-            // the gRPC response body reserves that memory again before this task yields.
+            // Dequeuing a result releases its share of the memory limit for unread responses. That is safe, because the
+            // gRPC response body makes its own reservation before this task yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

@@ -75,7 +75,7 @@ impl Refusal {
     }
 }
 
-/// Puts a token into a header, unless it is empty.
+/// Sets the header `name` to a token. Does nothing if the token is empty.
 pub(super) fn put_token(headers: &mut HeaderMap, name: HeaderName, token: &Bytes) {
     if let Some(value) = token_text(token).and_then(|text| HeaderValue::try_from(text).ok()) {
         headers.insert(name, value);

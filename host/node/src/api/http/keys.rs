@@ -159,8 +159,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Check that the reply fits the memory limit for responses that clients have not read. The memory can be released
-    // at once, because the HTTP response body reserves the memory again before this task yields.
+    // Unread responses have a memory limit. Reserve memory only to check that this reply fits. The HTTP response body
+    // makes its own reservation before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

@@ -29,7 +29,7 @@ const EXPOSED: [&str; 6] =
     ["mks-written", "mks-expires-ms", "mks-context", "mks-siblings", "mks-session", "retry-after"];
 const PREFLIGHT_KEPT: Duration = Duration::from_secs(600);
 
-/// Lets pages of the `allowed` origins read responses, and use all methods and headers (CORS).
+/// Enables CORS: web pages from the `allowed` origins may read responses, and use all methods and headers.
 pub(super) fn with_cors(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     if allowed.is_empty() {
         return router;
@@ -46,8 +46,8 @@ pub(super) fn with_cors(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     router.layer(cors)
 }
 
-/// Rejects a write from a page of another site. The node's own pages, pages of the `allowed` origins, and clients that
-/// are not browsers may write.
+/// Rejects a write that a web page of another site sends through a browser. The node's own web pages, pages from the
+/// `allowed` origins, and non-browser clients may write.
 pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refusal> {
     let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let (site, origin) = (text(SEC_FETCH_SITE), text(ORIGIN.as_str()));

@@ -125,9 +125,10 @@ impl Params {
         })
     }
 
-    /// Takes the parameters that select the keys of a range delete. The request has no write options yet.
+    /// Builds a range delete from the parameters that select its keys. The caller must add the write options.
     pub(super) fn delete_range(&mut self, keyspace: String, partition_key: Bytes) -> Result<DeleteRangeRequest, Fault> {
-        // Unlike other flags, `all` needs its value: `all=$UNSET` must not select all keys.
+        // Reject the parameter `all` without a value, although other flags allow that. Otherwise an unset shell
+        // variable in `all=$VAR` would delete all keys.
         if self.0.iter().any(|(name, value)| name == "all" && value.is_empty()) {
             return Err(Fault::invalid("all has no value. Nothing was deleted; write all=true"));
         }

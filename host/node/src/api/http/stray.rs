@@ -18,7 +18,7 @@ const STREAMS_MAX: u32 = 8;
 
 /// Whether the client starts with the HTTP/2 preface. gRPC needs HTTP/2, which this port does not serve.
 pub(super) async fn speaks_http2(stream: &Stream) -> bool {
-    // A TLS connection needs no check, because the TLS handshake has already rejected HTTP/2 clients.
+    // A TLS connection can't be HTTP/2 here, because the TLS handshake has already rejected HTTP/2 clients.
     let Some(stream) = stream.plain() else { return false };
     let mut head = [0; 4];
     // One peek at the socket is enough to detect HTTP/2, because clients send the preface in one piece. A split preface

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-/// The most adapters in one chain.
+/// The maximum number of storage adapters in one chain.
 const CHAIN_MAX: usize = 8;
 
 /// A storage adapter.

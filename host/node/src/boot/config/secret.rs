@@ -12,7 +12,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-/// The most bytes that are read from a key file. A valid one has at most 64 characters and some white space.
+/// The maximum number of bytes that are read from a key file. A valid file has at most 64 characters and some white
+/// space.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
 /// The file in the data directory in which a bootstrap node stores the key that it generates.
 const OWN_KEY_FILE: &str = "cluster.key";
@@ -31,7 +32,7 @@ impl fmt::Debug for ClusterKey {
 /// Why a key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// Neither the configuration nor the data directory has a key.
+    /// Neither the configuration nor the data directory has a cluster key.
     #[error(
         "no cluster key. Set cluster.key_file to a copy of the key file of the cluster; for a new cluster, create one \
          with `mks keygen FILE`"

@@ -44,7 +44,7 @@ impl Form {
         line.into_bytes()
     }
 
-    /// Appends to `line` how often it was repeated within `time`.
+    /// Appends the number of repetitions to a log line, such as "(repeated 3 times in the last 10 s)".
     pub(super) fn repeated(self, mut line: Vec<u8>, times: u64, time: Duration) -> Vec<u8> {
         let seconds = time.as_secs().max(1);
         while line.last().is_some_and(u8::is_ascii_whitespace) {

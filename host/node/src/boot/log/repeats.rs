@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 const QUIET: Duration = Duration::from_secs(10);
 /// While a log message keeps repeating, the logger writes it once per this period, with the number of repetitions.
 const SUMMARY_PERIOD: Duration = Duration::from_secs(600);
-/// The most log messages that are tracked for deduplication. Further ones are written at every occurrence.
+/// The maximum number of distinct log messages that are tracked for deduplication. An untracked message is written
+/// every time it occurs.
 const TEXTS_MAX: usize = 1_000;
 /// Log lines longer than this are never deduplicated.
 const LINE_BYTES_MAX: usize = 2_048;

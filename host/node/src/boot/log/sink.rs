@@ -240,7 +240,7 @@ mod tests {
         (sink, BufReader::new(reader), thread)
     }
 
-    /// Runs `work` with a subscriber that logs to `sink`, as a node's does.
+    /// Runs `work` with a `tracing` subscriber that writes to `sink`, like the subscriber of a real node.
     fn logged(sink: &Arc<Sink>, work: impl FnOnce()) {
         let log = tracing_subscriber::fmt().with_writer(Lines(Arc::clone(sink)));
         let log = log.with_ansi(false).with_max_level(Level::DEBUG);

@@ -1,8 +1,8 @@
-//! Address discovery: finds members that listen at other addresses than those in the log.
+//! Address discovery: finds members whose addresses in the epoch log (the cluster's Raft log) are outdated.
 //!
 //! After a restart, every node may have a new address, or one that another member had, as with pods or DHCP leases.
-//! With the old addresses, no leader could be elected to write the new ones to the log. So a node that waits for
-//! admission probes every address that it knows.
+//! With the old addresses, no leader could be elected to write the new ones to the log. So a node that waits to join or
+//! rejoin the cluster probes every address that it knows.
 //!
 //! **An address belongs to the member that responds there.** The cluster key authenticates the member, and the response
 //! names its node and its cluster.
@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The timeout of a probe, and how long to wait for the other probes after the first response.
+/// The timeout of a status request that probes which node listens at a peer address.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// How long this node waits for the other probed peer addresses after the first has responded.
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
 type ProbeResult = Result<(Status, Process), WireError>;
@@ -110,7 +111,7 @@ async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (Nod
 
 /// Why the leader does not accept the addresses that a joining node advertises.
 pub(super) enum AddressConflict {
-    /// Another running member has one of the addresses.
+    /// Another running member uses an address that the joining node advertises.
     InUse(Refusal),
     /// The joining process has not responded at its peer address yet.
     Unproven(String),

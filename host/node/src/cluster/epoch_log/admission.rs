@@ -1,4 +1,5 @@
-//! Admits a node to the cluster, at its first start and after each restart. Each admission grants a new incarnation.
+//! Admits a node to the cluster, at its first start and after each restart. Each admitted start of a node gets a new
+//! number, called its incarnation.
 
 use super::addresses::{AddressConflict, check_addresses, discover};
 use super::fence::old_release;
@@ -24,8 +25,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time between two log lines that report why this node is still waiting to join the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// After its admission, this node waits this long for the admission to appear in its copy of the log. On a timeout, the
-/// node sends another join request.
+/// How long this node waits for its accepted join to appear in its own copy of the Raft log. On a timeout, the node
+/// sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
@@ -144,7 +145,7 @@ async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -
     Err(JoinError::Later(reason))
 }
 
-/// Handles the response to a join request. At the first admission, it stores the cluster id.
+/// Handles the response to a join request. Stores the cluster id if this node has joined for the first time.
 async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
     match joined {
         Joined::Admitted { cluster, .. } if *core.cluster.borrow() == 0 => {
@@ -178,7 +179,8 @@ pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> J
     }
 }
 
-/// On the leader, admits a node: commits its join to the log and adds it as a Raft learner. Joins run one at a time.
+/// Admits a joining node: commits the join to the Raft log, and adds the node as a Raft learner. Runs on the leader,
+/// for one join at a time.
 async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());

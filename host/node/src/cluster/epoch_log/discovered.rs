@@ -6,17 +6,19 @@ use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The most addresses that a node probes in one search for members. A few members are enough to find all others.
+/// The maximum number of addresses that a node probes in one search for members. A few members are enough to find all
+/// others.
 pub(super) const PROBES_MAX: usize = 64;
 
-/// The addresses at which members were found. Each is valid until the epoch log records that member's next start.
+/// The addresses at which members have actually responded. A member's address is valid until the epoch log records that
+/// the member has restarted.
 #[derive(Debug, Default)]
 pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// The member's boot id when its address was discovered. A new boot id in the epoch log makes that address
-    /// obsolete.
+    /// The random id of the member's start, as the epoch log listed it when the address was discovered. A different id
+    /// in the log means that the member has restarted, so the address is obsolete.
     boot_id: u128,
     address: String,
 }

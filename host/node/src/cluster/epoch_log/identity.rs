@@ -50,8 +50,9 @@ impl Identity {
     }
 }
 
-/// Durably stores the boot id of this process. `epoch` is the latest epoch in the data directory's epoch log. Call this
-/// function before sending the boot id to the cluster, and before storing any newer data.
+/// Durably stores the boot id, a random id for this start of the node. `epoch` is the latest epoch in the data
+/// directory's epoch log. Call this function before sending the boot id to the cluster, and before storing any newer
+/// data.
 pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Result<BootIds, StoreError> {
     let mut boot_ids: BootIds = match store.get(Table::Meta, BOOT_IDS_KEY)? {
         Some(bytes) => decode("openings", &bytes)?,
@@ -68,7 +69,8 @@ pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Res
     Ok(boot_ids)
 }
 
-/// Records that the cluster has admitted `boot_id`, and discards the earlier boot ids.
+/// Records that the cluster has admitted the start of this node that `boot_id` identifies. Discards the ids of earlier
+/// starts.
 pub(super) fn confirm_boot_id(store: &dyn Store, boot_id: u128) -> Result<(), StoreError> {
     save(store, "openings", BOOT_IDS_KEY, &BootIds { admitted: Some(boot_id), ..BootIds::default() })
 }

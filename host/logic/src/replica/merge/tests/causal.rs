@@ -66,8 +66,8 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let second = local_write(20, "eggs", &read(&here).1);
     assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11)]);
     assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
-    // The write "milk" arrives after "eggs", which supersedes it. The owner acknowledges "milk" without demanding a
-    // newer timestamp, whether it comes from the coordinator or from a hint.
+    // The write "eggs" supersedes the write "milk", but arrives first. The owner must acknowledge "milk" without
+    // demanding a newer timestamp. Test both senders of "milk": the coordinator and hinted handoff.
     for fresh in [true, false] {
         assert_eq!(commit_group(&there, &[replicated(&first, 10, fresh)]), [WriteOutcome::Stored]);
         assert_eq!(read(&there), read(&here));

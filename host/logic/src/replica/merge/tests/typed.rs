@@ -182,7 +182,8 @@ fn an_operation_whose_commit_failed_leaves_no_receipt() {
     assert_eq!(dedup(&disk, 7), None);
 }
 
-/// A write at `at` milliseconds, in a cluster whose members can all read lineages.
+/// Builds a write to a data type at the time `at`, in milliseconds. A new value records its creation time, as it does
+/// once all members support that field.
 fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record) -> WriteJob {
     let mut job = operate(Hlc::from_ms(at).0, "", seen);
     let seen = seen.versions().to_vec();
@@ -201,7 +202,7 @@ fn add(text: &'static str) -> ApplyAction {
     ApplyAction::Operate(text.into())
 }
 
-/// The operations that the value contains at `wall_ms`, sorted.
+/// Reads the test key at the time `wall_ms`, and returns the sorted texts of the operations in its CRDT states.
 fn value(disk: &Disk, wall_ms: u64) -> Vec<String> {
     let record = disk.record(&tally());
     let states = crate::model::lineage::alive(record.versions(), wall_ms).filter_map(|state| state.value.clone());

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tonic::Request;
 
-/// The most membership changes in one request.
+/// The maximum number of membership changes in one request.
 const CHANGES_MAX: usize = 64;
 /// Limits how many rebalancing plans this node computes at once. Each plan computes a ring, which takes seconds for the
 /// largest clusters.

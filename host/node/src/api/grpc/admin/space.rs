@@ -12,14 +12,15 @@ use std::sync::Arc;
 use tonic::Status;
 
 impl AdminService {
-    /// Adds the reason why the keyspace's tombstones stay, if they do.
+    /// If the keyspace's tombstones can't be purged, adds the reason to the response.
     pub(super) async fn with_tombstones(&self, response: KeyspaceResponse) -> KeyspaceResponse {
         let (handle, state) = (&self.handle, self.committed_state());
         let reason = handle.probes.why_kept(&handle.plugins, &state, KeyspaceId(response.id)).await;
         KeyspaceResponse { tombstones_stay: reason.unwrap_or_default().to_owned(), ..response }
     }
 
-    /// Estimates the keyspaces that the caller may read. The right `observe` shows all.
+    /// Estimates the size of each keyspace that the caller may read. A caller with the `observe` right sees all
+    /// keyspaces.
     pub(super) async fn estimate_usage(&self, caller: &Caller) -> Result<UsageResponse, Fault> {
         let handle = &self.handle;
         let source = handle.usage_source().ok_or(OpError::NotAdmitted)?;
