@@ -31,8 +31,8 @@ const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Splits `socket` into a gossip sender and receiver. Must be called within a tokio runtime.
 ///
-/// `key` is the cluster key, and `cluster` is the cluster id. The node sends no gossip until the epoch log has granted
-/// this process an incarnation number.
+/// `key` is the cluster key, and `cluster` is the cluster id. After each start, the node sends no gossip until the
+/// cluster has admitted it.
 ///
 /// # Errors
 /// If the socket can't be set to non-blocking, or the system has no random bytes.
@@ -109,7 +109,8 @@ impl GossipSender {
 pub struct GossipReceiver {
     socket: UdpSocket,
     decryptor: Decryptor,
-    /// One byte longer than the largest datagram, so that an oversized datagram is detected.
+    /// The receive buffer. It is one byte longer than the largest valid datagram, so that an oversized datagram is
+    /// detected.
     buffer: Box<[u8; ENCRYPTED_BYTES_MAX + 1]>,
     on_drop: OnDrop,
 }
@@ -129,9 +130,9 @@ impl GossipReceiver {
         self.socket.local_addr()
     }
 
-    /// Returns the sender, the sender's incarnation and the payload of the next authentic datagram. Other datagrams are
-    /// counted and dropped. The task yields even under a flood, because each datagram uses up tokio's cooperative
-    /// budget.
+    /// Waits for the next authentic datagram. Returns its sender, the sender's incarnation (restart counter) and the
+    /// payload. Other datagrams are counted and dropped. A flood can't starve other tasks, because each datagram uses
+    /// up some of tokio's cooperative budget.
     ///
     /// Cancel safe: a call that is dropped loses no datagram.
     pub async fn recv(&mut self) -> (NodeId, Incarnation, Bytes) {
@@ -245,7 +246,8 @@ mod tests {
     async fn a_dual_stack_socket_reaches_the_old_addresses() {
         let on_drop: OnDrop = Arc::new(|_| {});
         let Ok(socket) = StdUdpSocket::bind("[::]:0") else {
-            // Bypass the test runner's output capture, so that the summary of `./dev test` shows the skip.
+            // Write directly to stderr, which the test runner does not capture. `./dev test` can then report that this
+            // test was skipped.
             let line = b"SKIPPED a_dual_stack_socket_reaches_the_old_addresses: this machine has no IPv6\n";
             std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
             return;

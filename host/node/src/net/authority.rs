@@ -23,8 +23,8 @@ const PRIORITY_BYTES: usize = 5;
 /// The name of the `:authority` header, and its index in the HPACK static table (RFC 7541, appendix A).
 const NAME: &[u8] = b":authority";
 const NAME_INDEX: usize = 1;
-/// Limits the length of a multi-byte HPACK integer, as a bit position. The HTTP/2 library also rejects integers that
-/// exceed this limit.
+/// The most value bits in the continuation bytes of an HPACK integer: three bytes of seven bits each. The HTTP/2
+/// library also rejects longer integers.
 const SHIFT_MAX: u32 = 21;
 
 /// Parses one client's HTTP/2 frames, and rewrites each `:authority` header that lists several addresses.
@@ -138,8 +138,8 @@ struct Block {
     /// The HPACK integer that is being decoded. Inside a string literal, this is the number of bytes left in the
     /// string.
     number: usize,
-    /// One more than the bit position at which the next seven bits of a multi-byte HPACK integer go. Zero if no such
-    /// integer is being decoded.
+    /// Zero unless a multi-byte HPACK integer is being decoded. The value of the integer's next byte is shifted left by
+    /// `shift - 1` bits.
     shift: u32,
     huffman: bool,
     /// Whether the header being parsed is `:authority`. For a partly read header name, this is true if the bytes so far
@@ -312,7 +312,8 @@ mod tests {
             (&*long, &*format!("10.0.0.1:7400{}", "-10-0-0-1-7400".repeat(9))),
         ] {
             for by_name in [false, true] {
-                // An address list in a request body must not be rewritten, unlike one in a header.
+                // Addresses are rewritten only in the `:authority` header. The same bytes in a request body must stay
+                // unchanged.
                 let mut expected = connection(name, by_name);
                 let body = block(list, by_name);
                 let at = "preface".len() + HEAD_BYTES + HEAD_BYTES + body.len() + HEAD_BYTES;

@@ -16,8 +16,8 @@ use tokio::time::{Sleep, sleep};
 /// Requests and responses up to this size may exceed the memory budget, until usage reaches twice the budget. Small
 /// requests therefore still succeed while large requests are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// The longest normal delay between the expiry of a message's receive timeout and this node noticing the expiry. A
-/// longer delay means that this node was stalled, so the client gets a new timeout.
+/// If this node notices an expired receive timeout later than this, the node itself was stalled. The client then gets a
+/// new timeout.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received

@@ -79,8 +79,8 @@ impl Stopping {
 
 /// Accepts connections and runs `serve` for each. After `stopping` fires, waits up to [`STOP_GRACE`] for the open ones.
 ///
-/// The connection limit is derived from the limit on open files. Further connections are closed immediately, except for
-/// a few [`Admission::Spare`] ones.
+/// The connection limit is derived from the limit on open files. Connections above the limit are closed immediately,
+/// except for a few that may only make health checks ([`Admission::Spare`]).
 ///
 /// Every accepted socket gets `TCP_NODELAY`. Without it, a small response waits 44 ms for the ACK of the previous one.
 /// Server libraries do not set the option on a listener that is passed to them.
@@ -182,7 +182,7 @@ pub(crate) async fn linger(mut stream: Stream) {
     }
     let mut dropped = vec![0; 64 << 10];
     let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
-    // Whether the client stops sending or the time runs out, the connection is closed next. So the result is ignored.
+    // Ignore whether the wait timed out: the connection is closed next in either case.
     drop(timeout(LINGER_MAX, read).await);
 }
 

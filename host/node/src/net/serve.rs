@@ -27,8 +27,8 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The path of the gRPC session method. An oversized message on a session fails only the operations in that message. On
-/// other methods, the whole call fails.
+/// The path of the gRPC method `Kv.Session`, which handles oversized messages differently. In a session, only the
+/// operations in the oversized message fail. In other methods, the whole call fails.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -44,8 +44,8 @@ const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// Limits the calls that a client has cancelled while they were still queued on one connection. Above this limit, the
-/// HTTP/2 library closes the connection, which ends all its sessions.
+/// The most cancelled calls that may be queued on one connection. Above this limit, the HTTP/2 library closes the
+/// connection, which ends all its sessions.
 ///
 /// The limit is high because a node that was paused receives many timed-out calls at once. A limit is still needed,
 /// because each queued call keeps its headers in memory.
@@ -285,7 +285,7 @@ impl ServedConnection {
         response
     }
 
-    /// Whether this connection has had an accepted call, or has a call that is waiting for its response.
+    /// Whether the server has accepted a call on this connection, or is handling a call now.
     fn is_used(self: &Arc<Self>) -> bool {
         // Use the `Arc` reference count to detect calls in progress. An idle connection has two references: its task
         // and its service. Each call in progress adds another.

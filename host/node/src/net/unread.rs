@@ -170,8 +170,8 @@ impl Reservation {
 
     /// Changes the size of the reservation, even if that exceeds the budget.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        // Fast path for an unchanged size. Most responses carry no values, and should not pay for updating the shared
-        // atomic counters.
+        // Skip the shared atomic counters if the reservation keeps its size. This case is common, because most
+        // responses carry no values.
         if bytes == self.bytes {
             return;
         }

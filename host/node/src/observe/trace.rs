@@ -118,7 +118,8 @@ impl Tracer {
 
     /// Flushes the remaining spans to the trace collector.
     pub(crate) async fn close(self) {
-        // The flush blocks, and needs the async runtime, so it runs on another thread. The exporter logs any failure.
+        // Flushing the spans blocks, and needs the async runtime to keep running. So flush on another thread. The span
+        // exporter logs any failure.
         drop(tokio::task::spawn_blocking(move || self.0.1.shutdown_with_timeout(FLUSH_TIMEOUT)).await);
     }
 }

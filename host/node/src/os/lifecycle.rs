@@ -5,11 +5,11 @@ use mks_logic::port::Store;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// An open store.
+/// The node's store, with a description of its storage adapters.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Opened {
-    /// The storage engine, wrapped in its adapters.
+    /// The storage engine, wrapped in any storage adapter plugins.
     pub store: Arc<dyn Store>,
     /// Names and versions of the storage adapters, or `none`.
     pub adapter: String,

@@ -45,7 +45,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The memory budget of a node that has no memory limit.
+    /// The default cache and buffer sizes, for a node that has no memory limit.
     #[must_use]
     pub fn unlimited(engine: u64, limits: &Limits, machine_bytes: u64) -> Self {
         Self {

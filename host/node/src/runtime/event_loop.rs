@@ -52,7 +52,7 @@ pub enum ExitReason {
     /// The store has failed permanently, or a disk thread has panicked.
     #[error("{0}")]
     StoreBroken(String),
-    /// The epoch log granted a newer incarnation to another process with this node's id.
+    /// The cluster has admitted a newer process with this node's id.
     #[error(
         "another process has started with node id {0} since, so this one stops: there must never be two. Give each \
          node its own id and data directory"
@@ -69,7 +69,7 @@ pub struct EventLoopParts {
     /// Calls the resolver plugins, for conflicts that a read finds.
     pub resolve: Arc<dyn Resolve>,
     pub disk: Disk,
-    /// The digests of the stored records. The event loop updates their list of keyspaces.
+    /// The anti-entropy digests of the stored records. The event loop updates which keyspaces the digests cover.
     pub digests: Arc<SharedDigests>,
     /// Runs the candidate plugins that operators are trying out. The event loop updates the list of candidates from
     /// each new cluster state.
@@ -87,7 +87,7 @@ pub struct EventLoopParts {
     pub events: mpsc::Receiver<Event>,
     /// Receives each new cluster state from the epoch log.
     pub states: watch::Receiver<Arc<State>>,
-    /// Carries the entries that the node's state machine proposes to the epoch log.
+    /// Carries proposed log entries from the node's state machine to Raft.
     pub proposals: mpsc::Sender<Entry>,
     /// Signs and sends gossip datagrams.
     pub gossip: GossipSender,
@@ -112,7 +112,8 @@ struct EventLoop {
     parts: EventLoopParts,
     /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// Results of reads that hit the metadata cache. The state machine receives them right after the current input.
+    /// Results of reads that hit the metadata cache. The node's state machine receives these results as soon as it has
+    /// finished its current step.
     cache_hits: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
@@ -255,9 +256,9 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, as a
-    /// baseline for tracking progress. Only the count of pending comparisons (`demanded`) is read after the start, so
-    /// it includes this request.
+    /// Starts anti-entropy on an operator's request. Replies with the earlier statistics, as a baseline for tracking
+    /// progress. In the reply, only `demanded` (the number of pending replica comparisons) already includes this
+    /// request.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -267,9 +268,8 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, as a baseline
-    /// for tracking progress. Only the count of pending partitions (`demanded`) is read after the start, so it includes
-    /// this request.
+    /// Starts a scrub on an operator's request. Replies with the earlier statistics, as a baseline for tracking
+    /// progress. In the reply, only `demanded` (the number of partitions left to scrub) already includes this request.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });

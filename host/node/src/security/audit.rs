@@ -102,7 +102,7 @@ enum Target {
     File(file::Settings),
 }
 
-/// Counts how often an audit event has repeated within one minute.
+/// Counts the repetitions of an audit event within one minute.
 #[derive(Debug, Default)]
 struct Repeats {
     minute: u64,
@@ -112,7 +112,7 @@ struct Repeats {
 pub(super) struct Audit {
     node: NodeId,
     target: Option<Target>,
-    /// The queue of the audit thread, which starts with the first line.
+    /// The queue to the thread that writes the audit log. The thread is started when the first line is logged.
     queue: OnceLock<SyncSender<Job>>,
     repeats: Mutex<Recent<(Source, String), Repeats>>,
     pub(super) dropped: Arc<AtomicU64>,

@@ -12,8 +12,8 @@ use std::sync::Arc;
 const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
 
 impl Caller {
-    /// Authorizes the caller again, and records the caller as the author of an epoch log entry. `unproven` is the
-    /// unauthenticated name that the client sent.
+    /// Records the caller as the author of a cluster change, after checking that the caller still has access.
+    /// `unproven` is the unauthenticated name that the client sent.
     pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
         let state = self.state();
         let author = self.permit(&state).author(unproven)?;

@@ -124,7 +124,8 @@ impl Security {
         Ok((stream, Arc::new(connection)))
     }
 
-    /// Connects to the peer port of the node `expected`, or of any node.
+    /// Connects to the peer port at `address`. If `expected` is set and TLS is used, the certificate must belong to
+    /// that node.
     pub(crate) async fn connect(self: &Arc<Self>, address: &str, expected: Option<NodeId>) -> io::Result<Stream> {
         let plain = async || Stream::socket(address).await.map(Stream::from);
         let Some(tls) = self.tls.load_full() else { return plain().await };

@@ -1,4 +1,4 @@
-//! Reloads the TLS certificates and the block file while the node runs.
+//! Reloads the TLS certificates and the blocklist of users, tokens and certificate keys while the node runs.
 
 use super::bearer::{Proof, token_id};
 use super::{Security, lock};
@@ -98,7 +98,8 @@ impl Security {
             Err(error) => problems.push(format!("the previous TLS certificate stays in use: {error}")),
         }
         let mut known = lock(&self.file_problems);
-        // Log reload errors only when their count changes, because their text may contain the current time.
+        // Log the reload errors only when the number of errors changes. Comparing the messages would not work, because
+        // a message may contain the current time.
         if known.len() != problems.len() {
             problems.iter().for_each(|problem| tracing::warn!("{problem}"));
         }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// The leader checks at least this often whether it needs to query the members' feature levels.
+/// The leader checks at least this often whether to query the members for the feature level (protocol version) that
+/// they support.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for querying the feature level of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
@@ -21,7 +22,8 @@ const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// The current boot id of each member that is not dead. A feature level needs the support of all these members.
+/// Maps each member that is not dead to its boot id, the random id of its current run. The cluster can enable new
+/// features only if all these members support them.
 type MemberBootIds = BTreeMap<NodeId, u128>;
 
 /// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
@@ -74,8 +76,8 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// Returns the highest feature level that `node` has reported. Returns `None` unless the report carries the expected
-/// `boot_id`. Nodes that run the first release never report a boot id.
+/// Returns the highest feature level that `node` has reported. Returns `None` unless the report comes from the run of
+/// the node that `boot_id` identifies. Nodes that run the first release never identify their run.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -90,10 +92,11 @@ async fn raise(core: &Core, entry: Entry) {
     }
 }
 
-/// Logs which members keep the cluster's feature level from rising, whenever that list changes.
+/// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
+/// respond. Logs only when that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // Log nothing while a new cluster has no ring yet, unless the cluster must start with access control. Without
-    // access control, the cluster can form at its current feature level.
+    // Don't log outdated members while a new cluster has no ring yet, because the cluster can form without new
+    // features. The exception is a cluster that must start with access control.
     if state.ring.is_none() && !core.options.users {
         return;
     }

@@ -30,7 +30,8 @@ pub struct Options {
     pub expect: u32,
     /// If this node creates the cluster: the name and hash of the conflict resolver of the first keyspace.
     pub resolver: (String, ResolverHash),
-    /// The leader increments the epoch after this long without a configuration change.
+    /// The leader starts a new epoch after this long without a configuration change, because tombstone GC advances by
+    /// epochs.
     pub epoch_period: Duration,
     /// Whether this node, as the leader, accepts new nodes into a running cluster without an operator's approval.
     pub auto_accept: bool,

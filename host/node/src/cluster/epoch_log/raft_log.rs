@@ -123,8 +123,8 @@ impl RaftLog {
         answer.map(Bytes::from)
     }
 
-    /// Returns the boot id, a random number that identifies this run of the node. The run is admitted once the cluster
-    /// state lists that number in [`mks_logic::cluster::Member::boot_id`].
+    /// Returns the boot id, a random number that identifies this run of the node. When the cluster lets the node join
+    /// or rejoin, it stores the number in [`mks_logic::cluster::Member::boot_id`].
     #[must_use]
     pub fn boot_id(&self) -> u128 {
         self.core.boot_id

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// The longest time between two iterations of the leader's reconciliation loop.
+/// The leader checks at least this often whether the cluster's configuration needs a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The timeout of a change of Raft's membership.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
@@ -33,7 +33,8 @@ const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 const VOTER_LAG_MAX: u64 = 64;
 /// How long the leader of a new cluster waits for learners to become voters before it assigns partitions anyway.
 const VOTERS_WAIT: Duration = Duration::from_secs(15);
-/// How long the leader of a new cluster waits for the feature level to rise before it assigns partitions anyway.
+/// How long the leader of a new cluster waits for the newest features to be enabled. After this time, the leader
+/// assigns partitions anyway.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 /// Membership change requests that are at most this far apart are combined into one change, as each change moves data.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
@@ -41,7 +42,8 @@ const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
 const REMOVAL_WAIT_MIN: Duration = Duration::from_secs(2);
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Runs the reconciliation loop until its task is aborted. The loop makes changes only while this node is the leader.
+/// Repeatedly moves the cluster's configuration towards the desired one, until the task is aborted. Makes changes only
+/// while this node is the Raft leader.
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let begin = Instant::now();
@@ -115,7 +117,8 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<
         return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
     }
     if state.ring.is_none() {
-        // Wait for all voters first: once the cluster serves requests, the Raft log must survive the loss of one node.
+        // Wait for all Raft voters before creating the first ring. Once the cluster serves requests, the Raft log must
+        // survive the loss of one node.
         let complete = seen.complete?;
         if !has_all_voters(core.metrics().membership_config.membership(), state) && complete.elapsed() < VOTERS_WAIT {
             return None;
@@ -202,7 +205,7 @@ fn next_change(
             voters.map(|voters| voters.into_iter().map(|node| node.0).collect::<BTreeSet<u64>>())
         }
         [_] => None,
-        // First complete a joint configuration that a previous leader left behind.
+        // A previous leader left a change of voters unfinished (Raft's joint consensus). Finish that change first.
         [.., next] => Some(next.clone()),
         [] => None,
     };

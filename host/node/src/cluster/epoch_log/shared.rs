@@ -1,4 +1,5 @@
-//! The state that all tasks of the epoch log share, and the functions with which those tasks call other nodes.
+//! The state that the tasks of the epoch log (the cluster's Raft log) share. Also has the functions with which those
+//! tasks call other nodes.
 
 use super::codec::{CodecError, decode, encode};
 use super::discovered::Discovered;
@@ -28,11 +29,11 @@ pub(super) struct Core {
     pub(super) identity: Mutex<Identity>,
     /// This node's cluster id, as a channel that tasks can wait on. Zero until the node has joined.
     pub(super) cluster: watch::Sender<u128>,
-    /// The random id of this start of the node on its data directory.
+    /// A random number that identifies this run of the node.
     pub(super) boot_id: u128,
-    /// The boot ids that the data directory has recorded, including the current one.
+    /// The random ids of the node's runs, as recorded in the data directory. Includes the current run.
     pub(super) boot_ids: BootIds,
-    /// Serializes join requests on the leader.
+    /// This lock makes the leader handle one join request at a time.
     pub(super) admissions: tokio::sync::Mutex<()>,
     pub(super) discovered: Arc<Discovered>,
     pub(super) last_contact: Arc<LastContact>,

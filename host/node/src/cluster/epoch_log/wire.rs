@@ -70,7 +70,7 @@ pub enum Kind {
     Snapshot = 3,
     /// A follower forwards a proposed log entry to the leader.
     Propose = 4,
-    /// A node requests admission, at its first start or after a restart.
+    /// A node requests to join the cluster, at its first start or after a restart.
     Join = 5,
     /// Requests the recipient's node id, cluster id and release.
     Status = 6,

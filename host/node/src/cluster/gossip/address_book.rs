@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// The pause after a failed DNS lookup.
 const RETRY: Duration = Duration::from_secs(5);
-/// The capacity of the queue of lookup results. The lookup tasks wait while it is full.
+/// The capacity of the queue of DNS results. The DNS lookup tasks wait while the queue is full.
 const ANSWERS_MAX: usize = 64;
 
 /// The last resolved gossip address of each member.
@@ -70,7 +70,7 @@ impl AddressBook {
         }
     }
 
-    /// Removes all nodes that are not members, and stops their lookups.
+    /// Forgets the addresses of all nodes that are not members, and stops their DNS lookups.
     pub(crate) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.known.retain(|node, _| is_member(*node));
         self.lookups.retain(|node, _| is_member(*node));

@@ -8,8 +8,8 @@
 //!
 //! - Nonces never repeat: each process draws a random prefix, and counts the sequence number up.
 //! - A receiver accepts each sequence number once. A datagram can still be replayed to another node, or after the
-//!   receiver has restarted. The membership protocol drops it then, because the payload names the receiver's
-//!   incarnation.
+//!   receiver has restarted. The membership protocol drops such a replay, because the payload names the receiver's
+//!   incarnation (restart counter).
 
 use crate::format::keys::ClusterKeys;
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
@@ -60,10 +60,10 @@ pub enum DropReason {
     /// The datagram claims to come from this node. Either another node uses the same id, or this node's own datagram
     /// was sent back.
     OwnId,
-    /// The sender has no incarnation number, because the cluster has not admitted it yet.
+    /// The cluster has not admitted the sender yet, so the sender has no incarnation (restart counter).
     NoIncarnation,
-    /// The datagram is not from the sender's current process. It predates a restart, or a second process uses the same
-    /// incarnation number.
+    /// The datagram is not from the sender's current process. Either the datagram predates a restart, or a second
+    /// process claims to be the same run of the sender.
     Stale,
     /// The sequence number was already accepted, or is older than the replay window.
     Replayed,
@@ -154,8 +154,8 @@ impl Encryptor {
     /// Encrypts `data` into `out` and returns the length of the datagram.
     ///
     /// # Errors
-    /// [`DropReason::NoIncarnation`] for incarnation zero, or [`DropReason::TooLong`]. The content of `out` is then
-    /// undefined.
+    /// [`DropReason::NoIncarnation`] if `incarnation`, the sender's restart counter, is zero. [`DropReason::TooLong`]
+    /// if `data` does not fit. After an error, the content of `out` is undefined.
     pub fn encrypt(
         &self,
         incarnation: Incarnation,
@@ -213,7 +213,8 @@ pub struct Decrypted<'a> {
 }
 
 impl Decryptor {
-    /// Accepts datagrams from nodes of `cluster` that have one of `keys`, except from `me`.
+    /// Creates a decryptor for datagrams that nodes of `cluster` have encrypted with one of `keys`. It rejects
+    /// datagrams that name this node (`me`) as their sender.
     #[must_use]
     pub fn new(keys: &ClusterKeys, me: NodeId, cluster: u128) -> Self {
         let ciphers = keys.accepted().map(|key| cipher(key, cluster)).collect();
@@ -302,8 +303,8 @@ impl ReplayWindow {
 
     /// Rejects stale and replayed datagrams.
     ///
-    /// The epoch log grants each incarnation number to exactly one process. A datagram with an older incarnation number
-    /// therefore comes from a process that has ended.
+    /// Each time a node starts, the cluster gives the new process a higher incarnation number. A datagram with an older
+    /// incarnation number therefore comes from a process that has ended.
     ///
     /// Each process also has its own random nonce prefix. A datagram with the current incarnation number but another
     /// prefix comes from a process that the cluster never admitted.
@@ -535,7 +536,7 @@ mod tests {
         assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
     }
 
-    /// The start of the hash of a sample gossip datagram, which detects accidental format changes. Different builds
-    /// must interoperate, so a format change needs a new [`VERSION`].
+    /// The first hex digits of a sample gossip datagram's hash. A test compares them to detect accidental format
+    /// changes. Different builds must interoperate, so a format change needs a new [`VERSION`].
     const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
 }

@@ -9,8 +9,8 @@ const ROUNDS: usize = 2;
 
 /// Reads chunks of plugin components from other nodes.
 pub trait Source: Send + Sync + 'static {
-    /// Returns the total size of the component, and a chunk that starts at `offset`. The other node chooses the chunk
-    /// size.
+    /// Returns the total size of a plugin file, and a chunk that starts at `offset`. The node at `address` chooses the
+    /// chunk size.
     ///
     /// # Errors
     /// A human-readable reason.
@@ -22,7 +22,7 @@ pub trait Source: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<(u64, Bytes), String>>;
 }
 
-/// Fetches a component of `total` bytes. If a member fails, the download resumes from the next member.
+/// Downloads a plugin file of `total` bytes. If a member fails, the download resumes from the next member.
 ///
 /// # Errors
 /// The last member's error, human-readable.

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The longest time between two rounds of plugin reconciliation. Each round checks for plugins that fail too often.
+/// The node checks at least this often whether a plugin must be downloaded, deleted or quarantined.
 const PERIOD: Duration = Duration::from_millis(250);
 /// The first and the longest pause of the exponential backoff after a failed fetch or proposal.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
@@ -35,7 +35,7 @@ const SOURCES_MAX: usize = 8;
 /// first catch up with the log, which may list recent uploads.
 const ORPHAN_DELAY: Duration = Duration::from_secs(600);
 
-/// Runs the reconciliation task until the epoch log stops.
+/// Downloads and deletes this node's plugins to match the cluster state. Runs until Raft stops.
 ///
 /// `pause` is the duration of a plugin's first automatic quarantine.
 pub async fn reconcile_plugins(
@@ -48,8 +48,8 @@ pub async fn reconcile_plugins(
     let mut states = log.watch();
     let now = Instant::now();
     let mut reconciler = Reconciler {
-        // Track the plugins that were loaded at startup too, so that they are deleted once the epoch log stops listing
-        // them.
+        // Include the plugins that were loaded at startup, so that they too are deleted once the cluster no longer
+        // lists them.
         known: plugins.loaded(),
         plugins,
         me,
@@ -78,9 +78,10 @@ struct Reconciler {
     me: NodeId,
     log: Arc<dyn EpochLog>,
     source: Arc<dyn Source>,
-    /// The plugins that the cluster state referred to when this task last compared the node's plugins with that state.
+    /// The plugins that the cluster state listed at the previous check. A plugin that has since left the list is
+    /// deleted.
     known: BTreeSet<ResolverHash>,
-    /// The plugins that were in quarantine in the previous round of reconciliation.
+    /// The plugins that were in quarantine when this task last read the cluster state.
     quarantined: BTreeSet<ResolverHash>,
     /// The duration of a plugin's first automatic quarantine.
     pause: Duration,
@@ -108,8 +109,8 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined plugin, because it is never called. Also, a plugin that has failed its
-            // convergence check would only fail that check again.
+            // Don't download a quarantined plugin, because it is never called. Also, a plugin that was quarantined for
+            // failing the tests after a download would only fail them again.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -192,8 +193,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. The convergence
-    /// check is skipped, because built-in plugins are tested as part of their release.
+    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. Unlike an uploaded
+    /// plugin, a built-in plugin is not tested here, because it was tested before its release.
     async fn load_built_in(
         &self,
         hash: ResolverHash,
@@ -307,7 +308,8 @@ impl Reconciler {
     }
 
     async fn install_fetched(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
-        // Each member has its own seed, so that it tests the plugin with different random write histories.
+        // Each member uses a different random seed, so that the members test the plugin with different sequences of
+        // writes.
         let (plugins, plugin, seed) = (Arc::clone(&self.plugins), plugin.clone(), self.me.0 << 32);
         let taken = tokio::task::spawn_blocking(move || plugins.install_fetched(&plugin, &bytes, seed));
         taken.await.map_err(|_| PluginError::Panicked)?
@@ -332,8 +334,8 @@ impl Reconciler {
 fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<String> {
     let alive = state.members.iter().filter(|(node, member)| **node != me && member.state != MemberState::Dead);
     let mut members: Vec<_> = alive.collect();
-    // Start at a varying member. A download tries only a few members, so it must not always pick the same unresponsive
-    // ones.
+    // Rotate the list of members by a varying offset. A download tries only the first few members, and must not always
+    // pick the same unresponsive ones.
     let offset = wall_ms() as usize % members.len().max(1);
     members.rotate_left(offset);
     members.sort_by_key(|(node, _)| !holders.contains(node));
@@ -341,7 +343,8 @@ fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<Strin
     addresses.filter(|address| !address.is_empty()).take(SOURCES_MAX).collect()
 }
 
-/// Makes a quarantine reason valid for the epoch log: replaces control characters, and truncates the text to the limit.
+/// Prepares the reason for a plugin's quarantine for the Raft log. Replaces control characters other than newlines, and
+/// truncates the text to [`REASON_BYTES_MAX`].
 fn sanitize(reason: &str) -> String {
     let mut clean: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
     let end = (0..=REASON_BYTES_MAX.min(clean.len())).rev().find(|at| clean.is_char_boundary(*at));

@@ -19,8 +19,8 @@ const CASES_AT_UPLOAD: u32 = 1_000;
 const CASES_AT_FETCH: u32 = 200;
 /// The time limit for testing an uploaded plugin, as a client is waiting. A slow plugin gets fewer test cases.
 const CHECK_TIME: Duration = Duration::from_secs(15);
-/// A plugin's convergence check runs its random test cases in batches of this size. The cases of a batch share their
-/// plugin instances.
+/// The random test cases for a new plugin run in batches of this size. The cases of a batch share their plugin
+/// instances.
 const CASES_AT_ONCE: u32 = 10;
 /// The limit on concurrent plugin uploads to one node. Each upload holds a whole plugin in memory. Also, two uploads of
 /// one plugin share a file, which a failing upload could delete.
@@ -29,7 +29,7 @@ const UPLOADS_MAX: usize = 1;
 /// Why a plugin was rejected. Nothing of the plugin is kept.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginError {
-    /// The sandbox can't load the component.
+    /// The sandbox can't load the plugin.
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
     /// The upload is a storage adapter or a storage engine, which can't be installed on a running cluster.
@@ -75,13 +75,13 @@ pub enum PluginError {
 /// The metadata of a plugin component.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PluginInfo {
-    /// The BLAKE3 hash of the component.
+    /// The BLAKE3 hash of the plugin file.
     pub hash: ResolverHash,
     pub name: String,
     pub version: String,
-    /// The size of the component.
+    /// The size of the plugin file.
     pub bytes: u64,
-    /// Whether the plugin is a data type or a resolver, and when a resolver is called.
+    /// The kind of plugin: a data type, or one of the kinds of conflict resolver.
     pub role: Role,
 }
 
@@ -131,14 +131,14 @@ pub struct Plugins {
     /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
     loading: Mutex<()>,
     shadows: Arc<Shadows>,
-    /// Wakes the reconciliation task before its next round is due.
+    /// Wakes the background task that downloads and deletes plugins.
     pub(super) wakeup: Notify,
     pub(super) bytes_fetched: AtomicU64,
     pub(super) fetches_failed: AtomicU64,
 }
 
 impl Plugins {
-    /// Opens the components in the plugin directory; damaged ones are removed, and fetched again later.
+    /// Opens the plugin directory. Damaged plugin files are deleted, and downloaded again later.
     ///
     /// # Errors
     /// When the directory can't be used.
@@ -167,7 +167,7 @@ impl Plugins {
         &self.sandbox
     }
 
-    /// The component files, which this node serves to other members.
+    /// The plugin files, which this node serves to other members.
     #[must_use]
     pub fn components(&self) -> &Arc<Components> {
         &self.components
@@ -179,7 +179,7 @@ impl Plugins {
         &self.shadows
     }
 
-    /// The size limit of a component, in bytes.
+    /// The size limit of a plugin file, in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         self.sandbox.component_bytes_max()
@@ -206,7 +206,7 @@ impl Plugins {
         self.sandbox.runs(hash)
     }
 
-    /// The Merkle root of the directory of components; empty when it can't be read.
+    /// The Merkle root of the files in the plugin directory. Empty if the directory can't be read.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         self.components.fingerprint().unwrap_or_default()
@@ -237,12 +237,12 @@ impl Plugins {
         self.sandbox.suspended()
     }
 
-    /// Lets the sandbox call a suspended plugin again.
+    /// Lets the sandbox call a plugin again that was suspended after repeated failures.
     pub(super) fn resume(&self, hash: ResolverHash) {
         self.sandbox.resume(hash);
     }
 
-    /// Whether the plugin is loaded. It may still be suspended.
+    /// Whether the plugin is loaded. Also true for a loaded plugin that is suspended after repeated failures.
     pub(super) fn is_ready(&self, hash: ResolverHash) -> bool {
         self.locals().get(&hash) == Some(&LocalStatus::Ready)
     }
@@ -273,7 +273,7 @@ impl Plugins {
         self.locals().keys().copied().collect()
     }
 
-    /// Loads a component from disk into the sandbox. Returns false if the file is missing.
+    /// Loads a plugin from disk into the sandbox. Returns false if the plugin's file is missing.
     pub(super) fn load_from_disk(&self, hash: ResolverHash, plugin: &Announced) -> Result<bool, PluginError> {
         let Some(bytes) = self.components.read(hash)? else { return Ok(false) };
         self.install(&plugin.full_name(), plugin.role, &bytes)?;
@@ -337,7 +337,7 @@ impl Plugins {
         Arc::clone(&self.uploads).acquire_owned().await.ok()
     }
 
-    /// Checks, loads and stores a component that a client has uploaded.
+    /// Checks, loads and stores a plugin that a client has uploaded.
     ///
     /// # Errors
     /// [`PluginError`]. Nothing of the plugin is kept.
@@ -409,7 +409,7 @@ impl Plugins {
         };
         let cases = match checked {
             Ok(cases) => cases,
-            // If the sandbox ran out of capacity during the check, the failure is not the plugin's fault.
+            // If the sandbox ran out of capacity while testing the plugin, the failure is not the plugin's fault.
             Err(_) if self.sandbox.shortages() > shortages => return Err(PluginError::NoSpace { name }),
             Err(broken) => return Err(PluginError::Lawless { name, broken }),
         };
@@ -446,7 +446,7 @@ impl Plugins {
         ready.filter(|hash| !files.contains(hash)).collect()
     }
 
-    /// The component files that the cluster state does not refer to.
+    /// The plugin files that the cluster state does not refer to.
     pub(super) fn orphans(&self, state: &State) -> Vec<ResolverHash> {
         let (files, referenced) = (self.components.list().unwrap_or_default(), referenced(state));
         files.into_iter().filter(|hash| !referenced.contains(hash)).collect()
@@ -465,11 +465,11 @@ fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
 }
 
-/// Tests a plugin for convergence with random test cases, until the requested number or the time limit is reached.
-/// Returns the number of cases that ran.
+/// Runs random test cases to check that a plugin lets replicas converge. Stops after `all.cases` cases, or at the time
+/// limit. Returns the number of cases that ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The time limit of the check also covers the shrinking of a failing test case. Reporting a long counterexample is
-    // better than shrinking it for many minutes.
+    // The time limit also applies to minimizing a failing test case. Reporting a long counterexample is better than
+    // minimizing it for many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);

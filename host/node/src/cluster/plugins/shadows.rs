@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The most commits and reads that can be queued for replay on candidate plugins.
+/// The most commits and reads that can be queued for replay on candidate plugins (plugins on trial).
 const TRIALS_MAX: usize = 16;
 /// The size limit of all input queued for candidate plugins. A single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
@@ -93,10 +93,10 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the shadow plugins (candidates on trial) that must run for one commit or read.
+    /// Returns the shadow plugins for one commit or read. A shadow runs on trial beside a keyspace's active plugin.
     ///
-    /// The result may also list a keyspace's active resolver as its shadow. The keyspace then reports its conflicts,
-    /// which gives the dashboard a sample.
+    /// Only keyspaces with a shadow report their conflicts. To get a sample conflict for the dashboard, the result may
+    /// therefore list a keyspace's active resolver as the shadow.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -104,7 +104,8 @@ impl Shadows {
         settings
     }
 
-    /// Queues plugin calls for replay on candidate plugins. Calls that don't fit into the queue are counted as dropped.
+    /// Queues plugin calls for replay on candidate plugins (plugins on trial). Calls that don't fit into the queue are
+    /// counted as dropped.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
             self.conflicts.record(&trial);
@@ -164,7 +165,7 @@ impl Shadows {
     }
 }
 
-/// Replays the queued calls on candidate plugins until the queue is closed.
+/// Replays the queued calls on candidate plugins (plugins on trial), until the queue is closed.
 fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
     let mut cooldowns: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
     while let Ok(trial) = queue.recv() {

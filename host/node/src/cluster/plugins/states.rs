@@ -7,10 +7,9 @@ use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
 use mks_logic::replica::seek::sample;
 use std::time::{Duration, Instant};
 
-/// The most stored values that the compatibility check of a data type reads.
+/// The most stored values that are sampled to check that a data type plugin can read a keyspace.
 const VALUES_MAX: usize = 200;
-/// Limits the store lookups that collect sample values, when the node checks that a data type can read a keyspace's
-/// stored values.
+/// The most store lookups that the node makes to collect sample values from a keyspace.
 const LOOKUPS_MAX: usize = 50_000;
 /// The time limit for the compatibility check of a data type. An operator is waiting for the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
@@ -47,8 +46,8 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // Stop testing stored values, because the node is busy or can't run the plugin. This error does not
-                // mean that the current value is unreadable.
+                // The node is busy or can't run the plugin, so stop passing stored values to the plugin. This error
+                // does not mean that the current value is unreadable.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

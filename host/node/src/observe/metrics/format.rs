@@ -41,7 +41,7 @@ impl Format {
         best.map(|(_, format)| format).unwrap_or_default()
     }
 
-    /// Converts metrics from OpenMetrics text to this format.
+    /// Converts metrics from OpenMetrics text to the format `self`.
     #[must_use]
     pub fn convert(self, open_metrics: String) -> String {
         match self {

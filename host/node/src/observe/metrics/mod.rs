@@ -288,8 +288,8 @@ impl Metrics {
         let mut more = Registry::with_prefix("mks");
         more.register_collector(Box::new(Scraper::new(Box::new(move || samples.clone()))));
         let mut out = String::with_capacity(16 << 10);
-        // Only a metric's encoder can fail here, not the write to the `String`. Keep the metrics encoded before a
-        // failure.
+        // Writing to a `String` can't fail, so an error means that a metric could not be encoded. In that case, still
+        // return the metrics before it.
         if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }
@@ -318,7 +318,7 @@ impl Drop for GaugeGuard {
     }
 }
 
-/// A registry with the build version and the memory usage of the process.
+/// Creates a metrics registry that reports the build version and the memory usage of the process.
 fn registry() -> Registry {
     let mut registry = Registry::with_prefix("mks");
     registry.register("build", "Version of this node", Info::new(vec![("version", env!("CARGO_PKG_VERSION"))]));
@@ -388,7 +388,7 @@ fn commits(registry: &mut Registry) -> Histogram {
     histogram
 }
 
-/// Increments each counter by the growth of its statistic between the snapshots `before` and `now`.
+/// Adds `now[i] - before[i]` to each `counters[i]`.
 fn add_deltas<const N: usize>(counters: &[Counter; N], before: [u64; N], now: [u64; N]) {
     for (counter, (now, before)) in counters.iter().zip(now.into_iter().zip(before)) {
         counter.inc_by(now - before);

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// While this many spans are open, further work is not traced.
 const OPEN_MAX: usize = 4_096;
-/// A span whose request or disk job never gets a response is ended after this time.
+/// A tracing span is ended after this time, even if its request or disk job has had no response.
 const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Identifies the work that a tracing span measures: a client request, a peer message or a disk job.

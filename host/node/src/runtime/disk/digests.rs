@@ -15,7 +15,7 @@ impl SharedDigests {
         Self(Mutex::new(table))
     }
 
-    /// Updates the digest table with the current keyspaces and the largest replication factor of each.
+    /// Sets the keyspaces that the anti-entropy digests cover, each with its largest replication factor.
     pub fn learn(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.with_digests(|table| table.set_keyspaces(keyspaces));
     }

@@ -1,5 +1,5 @@
-//! Converts the logic's messages to protobuf and back. Decoding rejects malformed messages, which the peer server
-//! counts.
+//! Converts the messages between nodes to protobuf and back. Decoding rejects malformed messages, and the peer server
+//! counts the rejections.
 
 mod list;
 mod sync;
@@ -93,7 +93,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
     PeerMessage { tag: tag.0, body: Some(body) }
 }
 
-/// Decodes a message without copying its values. Validates every number that the logic uses as an index.
+/// Decodes a peer's message without copying its values. Validates every number that this node later uses as an index.
 ///
 /// # Errors
 /// If the message is malformed.

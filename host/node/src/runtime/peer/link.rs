@@ -60,7 +60,7 @@ pub struct Link {
 /// A message in a peer's outbox, with its tracing span if the message is traced.
 type Queued = (Message, Option<Parent>);
 
-/// The size of an outbox. It is tracked here because the channel itself is unbounded.
+/// The size of the queue of messages to one peer. The size is tracked here because the queue's channel is unbounded.
 #[derive(Debug, Default)]
 struct Load {
     messages: AtomicUsize,

@@ -1,7 +1,8 @@
-//! The transport between nodes: one long-lived gRPC stream for each ordered pair, which carries batches of messages.
+//! The transport between nodes. Each node keeps one long-lived gRPC stream to each peer, and sends batches of messages
+//! (frames) on that stream.
 //!
-//! A frame holds the messages that are in the outbox when the stream can send. The sender never waits to fill a frame.
-//! The event loop receives whole frames. `convert` translates between protobuf and the logic's messages.
+//! A frame holds the messages that are queued when the stream is ready to send. The sender never waits to fill a frame.
+//! The event loop receives whole frames. The module `convert` translates the messages to protobuf and back.
 
 pub mod clocks;
 mod span;

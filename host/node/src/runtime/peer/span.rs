@@ -1,4 +1,4 @@
-//! Converts a span of keys between the logic's type and its protobuf message.
+//! Converts a key range ([`Span`]) to protobuf and back.
 
 use mks_logic::model::id::{KeyspaceId, PartitionId};
 use mks_logic::protocol::page::Span;

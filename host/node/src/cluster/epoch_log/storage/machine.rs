@@ -128,7 +128,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Builds a snapshot of the current state.
+    /// Builds a Raft snapshot of the current cluster state.
     fn build(&self) -> Result<Stored, StoreError> {
         let Image { applied, membership, state } = self.image();
         let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));

@@ -1,8 +1,8 @@
 //! A store wrapper that retries writes while the disk is full.
 //!
-//! openraft stops permanently when it can't write its log, and the node stops with it. With this wrapper, Raft on this
-//! node only pauses. The other voters continue, and this node catches up when there is free space. Only the epoch log
-//! uses it.
+//! openraft stops permanently when it can't write its log, and the node then stops too. With this wrapper, Raft on this
+//! node only pauses. The other voters continue, and this node catches up when there is free space. Only Raft's storage
+//! uses the wrapper.
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
@@ -27,7 +27,7 @@ impl std::fmt::Debug for RetryingStore {
 }
 
 impl RetryingStore {
-    /// Wraps `store`. Writes are not yet retried on a full disk, so that a starting node reports the error immediately.
+    /// Wraps `store`. Retries are off at first, so that a starting node reports a full disk immediately.
     #[must_use]
     pub fn new(store: Arc<dyn Store>) -> Self {
         Self { store, waits: AtomicBool::new(false) }

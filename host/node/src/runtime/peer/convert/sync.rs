@@ -1,4 +1,4 @@
-//! Converts anti-entropy messages to protobuf and back. Decoding validates every number that the logic uses as an
+//! Converts anti-entropy messages to protobuf and back. Decoding validates every number that this node later uses as an
 //! index.
 
 use super::{Malformed, key_from_wire, key_to_wire};
