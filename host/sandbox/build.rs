@@ -89,7 +89,7 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Returns the cargo target directory for building plugins. All build profiles use the same directory.
 ///
-/// Each clone of the repository normally gets its own directory. `builds_std` means that the plugin build also compiles
+/// Each clone of the repository normally gets its own directory. If `builds_std` is true, the build also compiles
 /// Rust's standard library. All clones then share one directory, so that the library is compiled only once.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // Cargo sets `OUT_DIR` to <target>/<profile>/build/<package>/out, so the target directory is four levels up.

@@ -16,7 +16,8 @@ pub(crate) mod resolver {
     pub(crate) use my_key_store::resolver::siblings;
 }
 
-/// Bindings for data types. A data type without summaries implements a subset of the WIT world `delta-datatype`.
+/// Bindings for data type plugins. A CRDT that computes no deltas implements a subset of the WIT world
+/// `delta-datatype`.
 pub(crate) mod datatype {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/datatype.wit"],

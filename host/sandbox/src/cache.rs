@@ -44,8 +44,8 @@ pub(crate) struct Cache {
     record: PathBuf,
     lock_path: PathBuf,
     tag: String,
-    /// The expected files and hashes in the directory of native code. This mutex also serializes changes to that
-    /// directory.
+    /// The expected names and hashes of the files in the cache of compiled plugins. This mutex also serializes changes
+    /// to the cache directory.
     known: Mutex<Tree>,
 }
 

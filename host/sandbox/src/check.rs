@@ -117,7 +117,8 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
     Ok(PluginStats { calls, memory_bytes: instance.memory_bytes() })
 }
 
-/// Benchmarks a data type. Each kind of call runs for about the duration `each`. `operations` holds optional samples.
+/// Benchmarks a data type. Each kind of call runs for about the duration `each`. `operations` holds sample operations,
+/// and may be empty.
 ///
 /// # Errors
 /// Fails if a plugin call fails, or the plugin rejects every operation.

@@ -26,7 +26,8 @@ pub struct ResolverCounters {
     pub calls: u64,
     /// Conflicts for which the resolver returned a verdict.
     pub conflicts: u64,
-    /// Calls that trapped, timed out or returned invalid output. All versions of those conflicts were kept.
+    /// The number of resolver calls that trapped, timed out or returned invalid output. A failed call keeps all
+    /// siblings.
     pub failures: u64,
     /// The number of plugin instances created. A built-in resolver reuses an instance until a call fails. An uploaded
     /// resolver gets a new instance for every batch of conflicts.

@@ -27,7 +27,7 @@ use wasmtime::component::{InstancePre, Linker};
 
 /// The interface that makes a component a data type.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.1.0");
-/// The interface of delta CRDTs, which can compare states by their summaries.
+/// The WIT interface of delta CRDTs. Such a plugin computes what a peer is missing from a summary of the peer's state.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 /// The maximum number of states in one `merge` call.
 pub const STATES_MAX: usize = 64;
@@ -50,7 +50,7 @@ const COPIES_MIN: usize = 4;
 /// The result of applying an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Effect {
-    /// The new state.
+    /// The CRDT state after the operation.
     pub state: Vec<u8>,
     /// The operation's effect as a CRDT delta, for sending to other replicas. Set only if the delta is smaller than the
     /// full state.
@@ -75,7 +75,7 @@ pub enum DataTypeError {
         amount: usize,
         max: usize,
     },
-    /// The operation would make a value too large to merge copies of it later.
+    /// The operation would make a CRDT value so large that its replicas could not be merged later.
     #[error(
         "the value would get too large: {what} takes {bytes} bytes, and the limit is {max}. Remove something from it, \
          or use several keys"
@@ -90,7 +90,7 @@ pub enum DataTypeError {
     /// The component trapped, or ran out of time or memory.
     #[error("the data type failed: {0}")]
     Failed(String),
-    /// The node had no memory or no free pool slot for the instance.
+    /// The node ran out of memory, or its pool of plugin instances was full.
     #[error("this node has no capacity to run the data type now: {0}")]
     NoSpace(String),
 }
@@ -267,10 +267,12 @@ impl DataType {
         DataTypeCounters { calls: self.calls.load(Relaxed), failures: self.failures.load(Relaxed) }
     }
 
-    /// Applies a client's operation to a state. `state` is `None` if the key has no value.
+    /// Applies a client's operation to a CRDT state. `state` is `None` if the key has no value.
     ///
-    /// Data types rely on three guarantees from the caller. The dot is unused. Each node incarnation updates a key
-    /// sequentially. The state includes all earlier updates of the key by that incarnation.
+    /// The caller must guarantee three things:
+    /// - The dot is unused.
+    /// - During one run of a node (an incarnation), the node updates a key sequentially.
+    /// - The state includes all earlier updates of the key from that run.
     ///
     /// # Errors
     /// Fails if the plugin rejects the operation, the call fails, or the value would get too large. No state is
@@ -487,7 +489,8 @@ impl DataType {
         }
     }
 
-    /// Records a failed client operation with the circuit breaker. Failed queries are not recorded.
+    /// Reports a failed CRDT update to the circuit breaker that suspends faulty plugins. Failed queries are not
+    /// reported.
     pub(crate) fn blame(&self, key: u64, connection: u64, reason: &str) {
         if !self.builtin {
             self.faults.record(Instant::now(), Blame { keys: &[key], connection: Some(connection) }, reason);

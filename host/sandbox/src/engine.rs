@@ -105,7 +105,7 @@ impl ResourceLimiter for HostState {
 pub(crate) enum CallError {
     /// The plugin trapped, timed out or exceeded a resource limit.
     Failed(String),
-    /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
+    /// The node ran out of memory, or its pool of plugin instances was full. The plugin is not at fault.
     NoSpace(String),
 }
 
@@ -143,7 +143,7 @@ fn is_shortage(error: &wasmtime::Error) -> bool {
 /// The wasmtime engine, with the resource limits of its plugin instances.
 pub(crate) struct Engine {
     engine: wasmtime::Engine,
-    /// The number of calls that failed because the node lacked memory or a pool slot.
+    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
     shortages: AtomicU64,
     answer_bytes_max: usize,
     instance_bytes_max: usize,
@@ -183,8 +183,8 @@ impl Engine {
             return CallError::Failed(reason);
         }
         let shortages = self.shortages.fetch_add(1, Relaxed) + 1;
-        // Log only the 1st, 2nd, 4th, 8th, ... shortage. Every plugin call may fail until resources are freed, which
-        // would flood the log.
+        // Log only the 1st, 2nd, 4th, 8th, ... resource shortage. Otherwise the log would flood, because every plugin
+        // call may fail until resources are freed.
         if shortages.is_power_of_two() {
             tracing::warn!(shortages, reason, "no capacity to run a plugin; requests that need it are refused as busy");
         }
@@ -276,7 +276,8 @@ impl Deadline {
             Some(Trap::Interrupt) => format!("no answer within {} ms of work", self.ms),
             Some(trap) => trap.to_string(),
             None => {
-                // Omit the core dump: only `panic_text` needs it, and it is not human-readable.
+                // Omit wasmtime's core dump from the error message. The dump is not human-readable, and only
+                // `panic_text` needs it.
                 let causes = error.chain().map(ToString::to_string).filter(|text| !text.starts_with(DUMP));
                 causes.collect::<Vec<_>>().join(": ")
             }
@@ -308,9 +309,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // The deadline checks are `rest` ticks apart. Interrupt the plugin if it has used half that much CPU time since
-        // the first check. Requiring the full time would be too strict: timer ticks are coarse, and arrive late under
-        // load.
+        // Interrupt the plugin if it has used at least `rest / 2` timer ticks of CPU time since the first deadline
+        // check. The checks are `rest` ticks apart, but requiring all `rest` ticks would be too strict. Ticks are
+        // coarse, and arrive late under load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;

@@ -84,7 +84,7 @@ pub enum SandboxError {
         component: String,
         reason: String,
     },
-    /// The node had no memory or no free pool slot for the instance. The plugin is not at fault.
+    /// The node ran out of memory, or its pool of plugin instances was full. The plugin is not at fault.
     #[error("this node has no capacity to run the component {component} now: {reason}. Nothing was changed; try again")]
     NoSpace {
         /// The plugin's name or file path.

@@ -92,8 +92,7 @@ impl Faults {
         let (begun, work) = (Instant::now(), ThreadTime::now());
         let answer = call();
         let now = Instant::now();
-        // Reading the thread's CPU clock costs a system call. Skip that if the wall time already shows that the plugin
-        // was fast.
+        // Read the thread's CPU clock only if the call was slow in wall time, because the read costs a system call.
         if now.saturating_duration_since(begun) >= SLOW {
             self.record_work(now, conflicts, work.elapsed());
         }

@@ -24,8 +24,8 @@ pub struct SandboxOptions {
     pub state_bytes_max: usize,
     /// The memory limit of a data type's plugin instance, in bytes. Must be a multiple of 64 KiB.
     ///
-    /// An operation that makes a CRDT value larger may use only `instance_bytes_max` of this memory. The remainder
-    /// ensures that diverged copies of the value can still be merged.
+    /// An operation that makes a CRDT value larger may use only `instance_bytes_max` of this memory. That leaves enough
+    /// memory to merge diverged copies of the value later.
     pub data_type_bytes_max: usize,
     /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,

@@ -1,4 +1,4 @@
-//! The input of a storage adapter, and its output: a plan for a native storage engine.
+//! The input and output types of storage adapter plugins. The output selects and configures a native storage engine.
 
 use mks_logic::port::ResolverHash as ContentHash;
 use std::fmt;

@@ -38,7 +38,7 @@ pub enum Moment {
     AtRead,
 }
 
-/// The result of resolving one conflict by its values.
+/// A resolver's decision on one conflict, made from the values of the siblings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// Keep only the version at this zero-based index.
@@ -69,9 +69,9 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// A resolver's deadline grows by one millisecond for this many bytes of conflicting values. A JSON merge in JavaScript
-/// needs a third of the allowance at read time. The allowance at write time is smaller, because the resolver then
-/// blocks the only writer thread.
+/// A resolver's deadline grows by one millisecond for this many bytes of conflicting values. At read time, a JSON merge
+/// in JavaScript needs a third of this extra time. Resolvers that run at write time get less extra time, because they
+/// block the only writer thread.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
@@ -240,7 +240,7 @@ impl Resolver {
         Ok(self.by_metadata(conflicts)?.into_iter().map(verdict).collect())
     }
 
-    /// Resolves one conflict by its values.
+    /// Resolves one conflict from the values of its siblings.
     ///
     /// # Errors
     /// Fails if the resolver does not inspect values, the call fails, or the output is invalid. The caller must then

@@ -185,8 +185,8 @@ impl Sandbox {
         Ok(hash)
     }
 
-    /// Installs a built-in plugin of this binary or of another node's binary. The plugin does not count towards the
-    /// limits for uploads, and is never suspended. Installing the same bytes again has no effect.
+    /// Installs a plugin that ships with this node's binary or another node's binary. The plugin does not count towards
+    /// the limits for uploads, and is never suspended. Installing the same bytes again has no effect.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid plugin for `role`.
@@ -232,8 +232,8 @@ impl Sandbox {
         all.filter_map(|(hash, faults)| Some((hash, faults.reason()?))).collect()
     }
 
-    /// The number of calls that failed because the node lacked memory or a pool slot. A plugin check is inconclusive if
-    /// this counter rises while the check runs.
+    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
+    /// A test of a plugin is inconclusive if this counter rises during the test.
     #[must_use]
     pub fn shortages(&self) -> u64 {
         self.engine.shortages()

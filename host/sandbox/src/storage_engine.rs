@@ -25,7 +25,7 @@ const MEMORY_BYTES: usize = 256 << 20;
 /// The maximum number of instances of storage engine plugins. Each open store needs one instance. Shadow stores
 /// (engines on trial) and copies of a store count too.
 const INSTANCES_MAX: u32 = 8;
-/// The deadline for `open`, which may read all stored data.
+/// The deadline for a storage engine plugin's `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
 /// The maximum number of bytes that a plugin may pass to the host in one host call or one result.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -67,7 +67,7 @@ impl EngineRuntime {
         Ok(Arc::clone(made.insert(Arc::new((engine, loader)))))
     }
 
-    /// Evicts a component's native code from the cache. Does nothing if no storage engine has been loaded.
+    /// Evicts a storage engine plugin's native code from the cache. Does nothing until the first such plugin is loaded.
     pub(crate) fn evict(&self, hash: &blake3::Hash) {
         if let Some(made) = &*self.made.lock().unwrap_or_else(PoisonError::into_inner) {
             made.1.evict(hash);

@@ -26,7 +26,7 @@ const INTERFACE: Interface = Interface("my-key-store:storage-adapter/values@0.1.
 const FORM_CHARS_MAX: usize = 128;
 /// The maximum number of random bytes that a storage adapter may request for each value.
 const RANDOM_BYTES_MAX: u32 = 64;
-/// The size limit for an adapter's settings, which the host passes to the plugin in each call, in bytes.
+/// The size limit for an adapter's settings, in bytes. The host passes the settings to the plugin in each call.
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of bytes that a storage adapter may add to a value when encoding it.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
@@ -210,7 +210,7 @@ impl ValueAdapter {
         Ok(answer)
     }
 
-    /// Has the adapter encode `rows`, and returns the size of the plugin instance's memory afterwards, in bytes.
+    /// Encodes `rows` with the adapter, and returns the memory size of the plugin instance afterwards, in bytes.
     pub(crate) fn memory_bytes(&self, rows: &Rows) -> Result<usize, AdaptError> {
         let random = vec![0; self.random_bytes * rows.len()];
         let batch = self.batch(rows, &random);

@@ -93,7 +93,7 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
         resolve = resolve("0.1.1", by_metadata),
         body = body,
     );
-    // Give `$rows` its own `param` clause, because WebAssembly text format requires that for a named parameter.
+    // WebAssembly text format requires a separate `param` clause for a named parameter such as `$rows`.
     component(
         RESOLVER,
         "value-resolver",
@@ -164,8 +164,8 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The adapter's `start` function returns a constant result, stored at address 600. The result means success, with
-    // empty settings and no request for random bytes. It points to the storage format's name at address 640.
+    // The adapter's `start` function returns a constant success result, stored at address 600. The result has empty
+    // settings and requests no random bytes. The name of the storage format is at address 640.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -121,7 +121,7 @@ pub static METHODS: &[Method] = &[
     method("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", User),
 ];
 
-// The build fails if a `.proto` file has a method without a rule.
+// The build fails if a `.proto` file has a gRPC method without an access rule.
 const _: () = {
     let mut index = 0;
     while index < mks_proto::METHOD_PATHS.len() {
@@ -130,7 +130,7 @@ const _: () = {
     }
 };
 
-/// All HTTP routes. A route has its own rule only if it has no equivalent gRPC method.
+/// All HTTP routes. A route takes its access rule from the equivalent gRPC methods, if there are any.
 pub static ROUTES: &[Method] = &[
     route("/v1/keyspaces/{keyspace}/keys/{key}", &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Delete"]),
     route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range", "/mks.v1.Kv/DeleteRange"]),

@@ -55,7 +55,7 @@ pub struct Security {
     states: OnceLock<watch::Receiver<Arc<State>>>,
     tls: ArcSwapOption<NodeTls>,
     blocked: ArcSwap<Blocked>,
-    /// The errors from the latest reload of the certificates and the block file.
+    /// The errors from the latest reload of the certificates and of the file that lists blocked credentials.
     file_problems: Mutex<Vec<String>>,
     reload: Notify,
     passwords: Passwords,
@@ -73,10 +73,10 @@ impl std::fmt::Debug for Security {
 }
 
 impl Security {
-    /// Loads the certificates and the block file.
+    /// Loads the certificates and the file that lists blocked credentials.
     ///
     /// # Errors
-    /// If a certificate or the block file can't be loaded.
+    /// If one of these files can't be loaded.
     pub fn open(node: NodeId, settings: Settings, keys: &ClusterKeys) -> anyhow::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             node,

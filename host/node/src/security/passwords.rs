@@ -59,7 +59,7 @@ impl Passwords {
         }
     }
 
-    /// Compares a password with the stored hash. If there is no stored hash, fails after an equally long computation.
+    /// Compares a password with the stored hash. If no hash is stored, the check fails but takes just as long.
     pub(super) async fn verify(&self, attempt: Attempt<'_>, stored: Option<&str>) -> Result<(), Denial> {
         let Attempt { user, password, from, now_ms } = attempt;
         if user.len().max(password.len()) > BYTES_MAX {

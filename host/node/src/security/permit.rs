@@ -31,7 +31,7 @@ impl From<OperationKind> for Action {
     }
 }
 
-/// A caller's rights in one cluster state. Do not hold a permit across an `await`, because the rights may change.
+/// A snapshot of a caller's access rights. Do not hold a `Permit` across an `await`, because the rights may change.
 #[derive(Debug)]
 pub struct Permit<'a> {
     caller: &'a Caller,

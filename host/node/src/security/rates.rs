@@ -65,7 +65,7 @@ impl Spent {
 pub(super) struct Rates(Mutex<HashMap<String, Spent>>);
 
 impl Rates {
-    /// Deducts `cost`, or fails if a bucket is empty.
+    /// Deducts `cost` from the user's token buckets. Fails if one of the buckets is empty.
     pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), Exceeded> {
         let mut users = lock(&self.0);
         let spent = users.entry(user.to_owned()).or_insert(Spent { operations: 0.0, bytes: 0.0, at: now });

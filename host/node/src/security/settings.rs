@@ -87,7 +87,7 @@ pub struct Policy {
     /// Whether a new cluster enforces access control from the start. If true, this node serves only the user `root`
     /// until it has received the list of users.
     pub users: bool,
-    /// A file of users, token ids and key ids that this node rejects, regardless of the epoch log.
+    /// A file that lists users, token ids and key ids. This node rejects them even if the cluster still accepts them.
     pub blocked_file: Option<PathBuf>,
 }
 

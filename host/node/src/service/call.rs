@@ -25,8 +25,8 @@ pub enum Waiter {
         signer: TokenSigner,
         /// Accounts for the memory of responses that the client has not read yet.
         unread: Arc<Unread>,
-        /// The queue of replies to a gRPC session's client. The session's limit on operations in flight bounds its
-        /// length.
+        /// The queue of replies to a gRPC session's client. The queue stays bounded, because a session limits the
+        /// number of operations in flight.
         replies: mpsc::UnboundedSender<SessionReply>,
     },
 }
@@ -38,7 +38,8 @@ pub struct SessionReply {
     pub id: u64,
     /// Signs the causal contexts in the reply.
     pub signer: TokenSigner,
-    /// The reply, and the memory reserved for it until the client reads it. An error if no memory was available.
+    /// The reply, with a memory reservation that lasts until the client reads the reply. `Err` if no memory was
+    /// available.
     pub reply: Result<(Reply, Reservation), Fault>,
 }
 
@@ -69,8 +70,8 @@ pub struct Call {
 pub struct RepairCall {
     /// The partition to repair. `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the anti-entropy statistics when the repair starts. Their field `demanded` counts the replica
-    /// comparisons that the repair still has to finish.
+    /// Receives the anti-entropy statistics when the repair starts. The statistic `demanded` is the number of replica
+    /// comparisons that are left to do.
     pub started: oneshot::Sender<SyncStats>,
 }
 

@@ -13,13 +13,13 @@ use mks_logic::protocol::request::Request;
 use mks_proto::v1::{BatchItem, BatchRequest, DeleteRangeRequest, DeleteRangeResponse, Item, Key};
 use std::time::Duration;
 
-/// The time in which the lowest rate limit admits one more operation.
+/// How long a rate-limited range delete pauses. Even the lowest rate limit admits one more operation after this time.
 const RATE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Deletes the next page of a range. `timeout` is the transport's limit for the call.
+/// Lists the next page of keys in a range, and deletes those keys. `timeout` is the transport's limit for the call.
 ///
 /// # Errors
-/// If the request is invalid or not permitted, the listing fails, or no delete of the page is acknowledged.
+/// If the request is invalid or not permitted, the keys can't be listed, or no delete is acknowledged.
 pub(crate) async fn delete_page(
     handle: &Handle,
     caller: &Caller,
@@ -50,7 +50,7 @@ pub(crate) async fn delete_page(
     tally(reply, (this_page, page.next), session)
 }
 
-/// Validates and authorizes the deletes of a page.
+/// Validates and authorizes the batch that deletes one page of a range's keys.
 async fn admit(
     handle: &Handle,
     caller: &Caller,
@@ -59,7 +59,8 @@ async fn admit(
 ) -> Result<Request, Fault> {
     let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
     match checked(batch.clone()) {
-        // The listing may have used the rest of the user's rate limit. Without a pause, every retry could do so again.
+        // Listing the keys may have used up the user's rate limit, so wait and check again. A retry by the client would
+        // list the keys again, and could fail the same way.
         Err(fault) if fault.reason == Reason::RateLimited => {
             tokio::time::sleep(RATE_PAUSE).await;
             checked(batch)
@@ -68,7 +69,8 @@ async fn admit(
     }
 }
 
-/// Counts the acknowledged deletes of a batch. If one has failed, the response has the token that repeats the page.
+/// Counts the acknowledged deletes in one page of a range delete. If a delete failed, the response carries this page's
+/// token, so that the client can retry the page.
 fn tally(reply: Reply, (this_page, next_page): (Bytes, Bytes), session: Bytes) -> Result<DeleteRangeResponse, Fault> {
     let Answer::Batch { replies } = reply? else { return Err(Fault::wrong_answer()) };
     let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;

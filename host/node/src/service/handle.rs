@@ -38,13 +38,12 @@ pub trait Reports: Send + Sync {
 /// Settings that describe how this node is installed. Warnings use them to suggest commands to the operator.
 #[derive(Clone, Debug, Default)]
 pub struct Site {
-    /// The setting `node.data_dir`.
     pub data_dir: PathBuf,
-    /// The setting `cluster.start_command`.
+    /// The command that warnings suggest for starting a node that is down.
     pub start_command: String,
-    /// The setting `cluster.inspect_command`.
+    /// A command such as `kubectl describe pod`. Warnings suggest it to operators who can't log in to a node's machine.
     pub inspect_command: String,
-    /// The setting `node.memory_bytes_max`.
+    /// The node's configured memory limit.
     pub memory_bytes_max: Option<u64>,
 }
 
@@ -171,7 +170,7 @@ impl Handle {
         stats.await.ok()
     }
 
-    /// What [`Self::usage`] samples. `None` until the node serves requests.
+    /// The store and cluster state from which keyspace sizes are estimated. `None` until the node serves requests.
     pub(crate) fn usage_source(&self) -> Option<Source> {
         let opened = self.lifecycle.opened.get().filter(|_| self.lifecycle.is_running())?;
         Some(Source { node: self.node, store: Arc::clone(&opened.store), state: self.state.load_full() })

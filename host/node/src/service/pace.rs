@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// The burst allowance of the read rate limiter. A scan may read this much time's worth of bytes without a pause.
+/// The burst allowance of the read rate limiter. A scan may run ahead of its rate by this much time without pausing.
 const BURST: Duration = Duration::from_millis(100);
 
 /// The limits that all scans and watches of a node share.
@@ -93,7 +93,7 @@ impl Throttle {
         Self { rate, due: Mutex::new(Instant::now()) }
     }
 
-    /// Counts `bytes` as read, and sleeps for as long as the rate requires.
+    /// Counts `bytes` as read, and sleeps long enough to stay within the read rate limit.
     pub async fn read(&self, bytes: u64) {
         if let Some(due) = self.due(Instant::now(), bytes) {
             sleep_until(due - BURST).await;

@@ -149,8 +149,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_stops_reading_loses_its_slot_and_gets_an_error() {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
-        // A client that stops reading loses its stream in two cases: the read timeout expires, or another client needs
-        // the stream's slot. Test both cases.
+        // The node closes a stream whose client stops reading. Test both triggers: the read timeout expires, or the
+        // limit on concurrent scans rejects another client.
         for times in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);

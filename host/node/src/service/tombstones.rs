@@ -13,12 +13,13 @@ const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later 
 const QUARANTINED: &str = "its resolver is in quarantine";
 const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";
 
-/// Caches the result of [`yields_to_later_writes`] for each resolver.
+/// Caches for each resolver whether later writes win over a tombstone. See [`yields_to_later_writes`].
 #[derive(Debug, Default)]
 pub struct Probes(Mutex<BTreeMap<ResolverHash, bool>>);
 
 impl Probes {
-    /// Why the tombstones of a keyspace stay. `None` if they are purged, or if this node can't run the resolver.
+    /// Returns why a keyspace's tombstones are not purged. `None` if they are purged, or if this node can't run the
+    /// keyspace's resolver.
     pub async fn why_kept(&self, plugins: &Arc<Plugins>, state: &State, id: KeyspaceId) -> Option<&'static str> {
         let rule = state.keyspaces.get(&id)?.purge_rule();
         if let PurgeRule::IfResolverYields(resolver) = rule {
@@ -27,7 +28,8 @@ impl Probes {
         self.known_reason(state, rule)
     }
 
-    /// Like [`Self::why_kept`], but calls no resolver. One that was not probed yet counts as purging.
+    /// Returns why tombstones are not purged, without calling a resolver. A resolver that has not been tested yet is
+    /// assumed to allow purging.
     pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
         match rule {
             PurgeRule::Latest => None,

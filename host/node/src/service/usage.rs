@@ -17,12 +17,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
-/// How long a request may be answered from a costly sample, although the store has changed.
+/// How long an expensive estimate of keyspace sizes is reused for requests, even if the store has changed.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(10);
-/// The shortest time between two samples that scrapes start.
+/// Metrics scrapes trigger a new estimate of keyspace sizes at most once in this period.
 const SCRAPE_PERIOD: Duration = Duration::from_secs(60);
 
-/// What a sample is taken from.
+/// The inputs for estimating keyspace sizes.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
 pub struct Source {
@@ -31,12 +31,12 @@ pub struct Source {
     pub state: Arc<State>,
 }
 
-/// A sample, and what it depends on.
+/// A cached estimate of keyspace sizes, with the data that shows whether the estimate is stale.
 #[derive(Debug)]
 struct Cached {
     sample: Arc<Sample>,
     taken: Instant,
-    /// The store's number of batches and the cluster's epoch before the sample was taken.
+    /// The store's count of write batches and the cluster's configuration number, read just before sampling the store.
     changes: (u64, u64),
 }
 
@@ -47,25 +47,25 @@ impl Source {
 }
 
 impl Cached {
-    /// Whether a new sample would have the same result.
+    /// Whether sampling the store again would give the same size estimates.
     fn is_current(&self, source: &Source) -> bool {
         self.changes == source.changes() && clock::wall_ms() < self.sample.next_expiry_ms
     }
 }
 
-/// Takes samples, and caches the latest one.
+/// Estimates keyspace sizes by sampling the store, and caches the latest result.
 #[derive(Debug, Default)]
 pub struct Sampler {
     latest: ArcSwapOption<Cached>,
-    /// Locked while a sample is taken. Holds the start of the latest attempt, which may have failed.
+    /// The start time of the latest attempt to sample the store, even a failed attempt. Locked during sampling.
     attempt: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Sampler {
-    /// Returns a sample for a request. If the store is small, the sample includes all earlier writes.
+    /// Estimates keyspace sizes for a client request. For a small store, the estimate includes all earlier writes.
     ///
     /// # Errors
-    /// When the store can't read, or no thread can be started.
+    /// If the store can't be read, or no thread can be started.
     pub async fn fresh(self: &Arc<Self>, source: Source) -> Result<Arc<Sample>, StoreError> {
         let attempt = Arc::clone(&self.attempt).lock_owned().await;
         if let Some(cached) = self.latest.load_full()
@@ -77,7 +77,8 @@ impl Sampler {
         taken.map_err(|_| StoreError::Io("the thread that samples the store has failed".to_owned()))?
     }
 
-    /// Returns the latest sample without waiting. Starts a new one for later scrapes if that is due.
+    /// Returns the cached estimate of keyspace sizes without waiting. Refreshes a stale estimate in the background, at
+    /// most once per [`SCRAPE_PERIOD`].
     pub fn latest(self: &Arc<Self>, source: Source) -> Option<Arc<Sample>> {
         let cached = self.latest.load_full();
         if !cached.as_ref().is_some_and(|cached| cached.is_current(&source))
@@ -89,7 +90,7 @@ impl Sampler {
         cached.map(|cached| Arc::clone(&cached.sample))
     }
 
-    /// Takes a sample on a thread of low priority.
+    /// Samples the store on a low-priority thread, to estimate keyspace sizes.
     fn start(
         self: &Arc<Self>,
         source: Source,
@@ -106,7 +107,7 @@ impl Sampler {
             sampler.latest.store(cached.map(Arc::new));
             drop(sender.send(result));
         };
-        // If the thread does not start, the receiver reports that the sender is gone.
+        // Ignore a failure to start the thread. The caller then finds the result channel closed.
         drop(thread::Builder::new().name("mks-usage".to_owned()).spawn(work));
         receiver
     }

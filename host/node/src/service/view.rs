@@ -1,4 +1,4 @@
-//! The snapshot of its state that the event loop publishes for status pages and metrics.
+//! A snapshot of the node's state, which the event loop publishes for status pages and metrics.
 
 use mks_logic::model::id::{Incarnation, Key, NodeId};
 use mks_logic::node::{DiskFault, GcProgress, ScrubStats, SyncStats};
@@ -28,7 +28,7 @@ pub struct PeerView {
 /// A snapshot of the node's status, which the event loop publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// This node's incarnation. Zero until the epoch log has granted one.
+    /// The number that the cluster assigned to this start of the node. Zero until a number is assigned.
     pub incarnation: Incarnation,
     /// Whether this node has received the clock time of another member, or is the only member.
     pub hears_clocks: bool,

@@ -248,7 +248,8 @@ impl Wire for RecordingWire {
     }
 }
 
-/// Addresses may be reassigned. A node that accepted Raft messages for its address's former owner could vote twice.
+/// A node may take over another node's address. If it accepted Raft messages meant for that other node, it could vote
+/// twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_refuses_raft_messages_for_the_former_owner_of_its_address() {
     let mut cluster = Cluster::new(3);

@@ -1,4 +1,4 @@
-//! Tests the cluster's feature level while its members run different releases.
+//! Tests which protocol version (feature level) a cluster uses while its members run different releases.
 
 use super::net::{Cluster, wait};
 use mks::cluster::epoch_log::{EpochLog, StartError};

@@ -90,7 +90,8 @@ async fn without_a_majority_changes_are_refused_and_the_state_stays_readable() {
     cluster.kill(2).await;
     cluster.kill(3).await;
     let refused = loop {
-        // Retry on a timeout. The leader refuses proposals only after it has noticed that it lost its majority.
+        // Proposals time out until the Raft leader notices that it has lost its majority. Retry until the leader
+        // refuses the proposal.
         match cluster.logs[&1].propose(create("lonely")).await {
             Err(ProposeError::Timeout) => {}
             other => break other,

@@ -171,8 +171,8 @@ impl Cluster {
         self.logs.iter().find_map(leads)
     }
 
-    /// Waits until the cluster has formed, all running nodes have the same state, and the epoch log has registered each
-    /// node's latest start.
+    /// Waits until the cluster has formed and all running nodes agree on the cluster state. That state must record the
+    /// latest start of each node.
     pub(crate) async fn converged(&self) -> Arc<State> {
         self.converged_without(0).await
     }

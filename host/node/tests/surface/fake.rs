@@ -223,7 +223,7 @@ impl FakeNode {
         self.event_loop.lock().unwrap().held.len()
     }
 
-    /// Replies to all held calls in reverse order, and returns their number.
+    /// Replies to all requests that the fake node has delayed, in reverse order. Returns the number of replies.
     pub(crate) fn release(&self) -> usize {
         let mut event_loop = self.event_loop.lock().unwrap();
         let held = std::mem::take(&mut event_loop.held);
@@ -301,8 +301,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Simulates an anti-entropy run that finishes at once. The run reports two replica comparisons that found no
-/// differences. It also reports repairs in one comparison, or in two if all partitions were requested.
+/// Simulates an anti-entropy run that finishes at once. Two replica comparisons find no differences. One more
+/// comparison repairs records, or two more if all partitions were requested.
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };

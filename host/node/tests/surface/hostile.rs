@@ -226,7 +226,7 @@ async fn cancelled_calls_do_not_stop_the_node_from_serving() {
     for round in 1..=200 {
         let request = request(PUT).header("content-type", "application/grpc").body(framed(bytes)).unwrap();
         if sender.ready().await.is_err() {
-            // The node may close a connection that floods it with requests. The test accepts that outcome.
+            // The node is allowed to close the connection of a client that sends a flood of requests.
             break;
         }
         let call = tokio::spawn(sender.send_request(request));

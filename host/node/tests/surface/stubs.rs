@@ -1,4 +1,4 @@
-//! Stubs for a fake node: a store that only reports statistics, and other nodes with a fixed report.
+//! Stubs for a fake node. The stub store only reports statistics. The stub peers return a fixed status report.
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};

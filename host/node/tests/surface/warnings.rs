@@ -179,8 +179,8 @@ async fn of_security(seen: &mut Seen) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics_and_the_dashboard() {
-    // Mark the warning codes `NoReport` and `Hidden` as checked, because other tests in this file cover them. They
-    // describe gaps in a status response, not the node's health.
+    // Skip the warning codes `NoReport` and `Hidden`, which other tests in this file cover. These two codes describe
+    // gaps in a status response, not the node's health.
     let mut seen = Seen(vec![Code::NoReport, Code::Hidden]);
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;

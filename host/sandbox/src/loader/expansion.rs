@@ -22,14 +22,15 @@ const PARTS_MAX: u64 = 200_000;
 /// thus allows about 1,000 instances.
 const INSTANCE_PARTS: u64 = 200;
 /// The maximum number of modules and components nested in a plugin, at any depth. The compiler's memory use grows
-/// quadratically with this number: for each of them, it lists all earlier ones.
+/// quadratically with this number, because the compiler lists all earlier definitions for each new definition.
 const NESTED_MAX: usize = 1_000;
 /// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
 const DEPTH_MAX: usize = 100;
 
 const MISSING: &str = "it refers to something that does not exist";
 
-/// Rejects a component that would be too large or too deeply nested after expansion.
+/// Rejects a WebAssembly component that would be too large or too deeply nested once the compiler has inlined its
+/// parts.
 pub(super) fn check(component: &[u8]) -> Result<()> {
     let mut nested = 0;
     for payload in Parser::new(0).parse_all(component) {
@@ -72,17 +73,17 @@ fn check_parts(parts: u64) -> Result<()> {
 /// The size and nesting depth of one type, function or instance in a WebAssembly component.
 #[derive(Clone)]
 struct Item<'a> {
-    /// The expanded size of this item: the number of types, functions and instances in it, after inlining.
+    /// The number of types, functions and instances in this WebAssembly definition, after inlining.
     parts: u64,
-    /// How many levels of types and instances are nested in this item.
+    /// How many levels of types and instances are nested in this WebAssembly definition.
     depth: usize,
-    /// The item's exports by name. Empty unless the item is an instance or an instance type.
+    /// The exports of a WebAssembly instance or instance type, by name. Empty for other kinds of definitions.
     exports: Rc<BTreeMap<&'a str, Item<'a>>>,
 }
 
 impl<'a> Item<'a> {
-    /// Creates an item that contains `members`, such as a record with its fields. `None` stands for a member without a
-    /// type, which has size 1 and depth 0.
+    /// Computes the size and nesting depth of a definition from its `members`, such as the fields of a record. `None`
+    /// stands for a member without a type, which has size 1 and depth 0.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -98,7 +99,7 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The definitions that the traversal has seen so far in one component or instance type.
+/// The definitions that have been parsed so far in one WebAssembly component or instance type.
 #[derive(Default)]
 struct Scope<'a> {
     types: Vec<Item<'a>>,
@@ -244,9 +245,9 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // This import is a core WebAssembly module, which plugins must not import. The later check of imports
-            // rejects the plugin with a clear message. The module's size is unknown, so assume the maximum:
-            // instantiating the module then exceeds the size limit.
+            // The plugin imports a core WebAssembly module, which is forbidden. A later check rejects that import with
+            // a clear message. Until then, assume that the module has the maximum size, so that instantiating it
+            // exceeds the size limit.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }

@@ -7,11 +7,11 @@ use tonic::metadata::MetadataMap;
 /// The node reserves 1/`TRAVEL_SHARE` of a client's timeout for the response to travel back to the client.
 const TRAVEL_SHARE: u32 = 20;
 
-/// The time that the node may spend on a call so that its response arrives before the client times out. `None` if the
-/// header is absent.
+/// Returns the time that the node may spend on a call, so that the response arrives before the client times out.
+/// Returns `None` if the call has no `grpc-timeout` header.
 ///
 /// # Errors
-/// If the header is not up to 8 digits and a unit, as gRPC prescribes, or if the timeout is zero.
+/// If the timeout is zero or malformed. gRPC prescribes 1 to 8 digits and a unit.
 pub fn timeout_of(metadata: &MetadataMap) -> Result<Option<Duration>, Fault> {
     let Some(header) = metadata.get("grpc-timeout") else { return Ok(None) };
     let timeout = parse(header.as_bytes()).ok_or_else(|| {

@@ -8,13 +8,13 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The node warns if tombstone GC lags by more than this many epochs.
+/// The node warns if tombstone GC lags by more than this many epochs (numbered cluster configurations).
 ///
-/// Some lag is normal. GC waits for each member to report an epoch's writes and hints as finished. That report takes
-/// two epochs, or up to four after a restart.
+/// Some lag is normal. GC waits until each member reports that an epoch's writes and hints are finished. A member needs
+/// two epochs for that, or up to four after a restart.
 ///
-/// The lag counts only the epochs that the periodic timer starts, because configuration changes can start many epochs
-/// within seconds.
+/// Only epochs that the periodic timer starts count as lag, because configuration changes can start many epochs within
+/// seconds.
 const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
@@ -45,8 +45,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // Tombstone GC normally lags by two epochs, so report only a larger lag. Each member takes two epochs to confirm
-    // that an epoch's writes and hints are finished.
+    // Report tombstone GC only if it lags by more than two epochs (numbered cluster configurations). Members normally
+    // need two epochs to confirm that an epoch's writes and hints are finished.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -93,8 +93,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node has not yet reported an epoch's writes and hints as finished. Tombstone GC waits for that
-/// report from every node.
+/// Explains why this node holds up tombstone GC. GC waits until every node reports that its writes and hints from the
+/// given epoch are finished.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

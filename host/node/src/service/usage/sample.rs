@@ -12,16 +12,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// A sample ends with the bucket in which it has read this amount.
+/// The read budget for sampling the store. Once the budget is spent, sampling stops at the end of the current hash
+/// bucket.
 pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
-/// One partition key may use this fraction of the budget. Its remaining sort keys are skipped.
+/// One partition key may use 1/`KEY_SHARE` of the read budget for sampling. The key's remaining sort keys are skipped.
 const KEY_SHARE: u64 = 4;
-/// A sample that uses this fraction of the budget is too costly to repeat for each request.
+/// Sampling the store is too expensive to repeat for each request if it uses 1/`COSTLY_SHARE` of the read budget.
 const COSTLY_SHARE: u64 = 10;
-/// A sample has missed data if the engine reports this multiple of both its records and its bytes.
+/// A size estimate has missed data if the storage engine reports over `MISSED_FACTOR` times as many records and bytes.
 const MISSED_FACTOR: u64 = 4;
 
-/// An amount of reading.
+/// The number of records and bytes that a scan has read, or may read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     records: u64,
@@ -43,7 +44,7 @@ impl Cost {
 /// The sizes of some records of one keyspace. Bytes include keys and metadata, before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// The keys that have a value. Each sort key counts.
+    /// The number of keys that have a value. Each pair of partition key and sort key counts as one key.
     pub keys: u64,
     /// The size of the records that have a value.
     pub live_bytes: u64,
@@ -75,26 +76,27 @@ fn scale(count: u64, to: u64, from: u64) -> u64 {
 /// The estimated size of one keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Estimate {
-    /// The copies on this node.
+    /// The size of the keyspace's data on this node.
     pub node: Totals,
-    /// The whole cluster, with each key counted once.
+    /// The size of the keyspace in the whole cluster, with each key counted once.
     pub cluster: Totals,
-    /// Whether the sample has read every key of the cluster.
+    /// Whether the sizes are exact, because this node has read every key of the keyspace.
     pub is_exact: bool,
-    /// Whether the sample has skipped a part of a large partition key, so that the totals are too low.
+    /// Whether the estimated sizes are too low, because the scan skipped part of a large partition key.
     pub is_lower_bound: bool,
 }
 
-/// The result of one sample.
+/// The keyspace sizes that were estimated from one sample of the store.
 #[derive(Debug)]
 pub struct Sample {
-    /// The keyspaces of which the sample covers at least one bucket.
+    /// The size estimate of each keyspace. A keyspace is missing if the scan reached none of its partitions.
     pub keyspaces: BTreeMap<KeyspaceId, Estimate>,
-    /// Whether the engine holds far more than the sample suggests, as with a large partition key outside the sample.
+    /// Whether the storage engine holds far more data than was estimated. One cause is a large partition key that the
+    /// scan did not reach.
     pub has_missed_data: bool,
-    /// The earliest time at which a sampled value expires, in Unix milliseconds.
+    /// The earliest expiry time among the values that were read, in Unix milliseconds.
     pub(super) next_expiry_ms: u64,
-    /// Whether the sample has used more than a small part of its budget.
+    /// Whether sampling the store was too expensive to repeat for each request.
     pub(super) was_costly: bool,
 }
 
@@ -102,7 +104,8 @@ pub struct Sample {
 #[derive(Debug, Default)]
 struct Tally {
     totals: Totals,
-    /// The first partition key that exceeded its share of the budget. It may be the only one, so it is not scaled.
+    /// The size of the first partition key that was too large to read completely. This size is not extrapolated,
+    /// because the key may be the only large one.
     outlier: Option<Totals>,
     /// The number of buckets read.
     buckets: u64,
@@ -111,7 +114,7 @@ struct Tally {
 /// The partition key that the scan is reading.
 #[derive(Default)]
 struct Run {
-    /// The start that the engine keys of all its sort keys share.
+    /// The prefix that all records of this partition key share in the storage engine.
     prefix: Vec<u8>,
     keyspace: KeyspaceId,
     totals: Totals,
@@ -120,9 +123,9 @@ struct Run {
 
 /// Why the scan of a partition has stopped before its end.
 enum Stop {
-    /// The current partition key has used its share of the budget.
+    /// The current partition key is too large to read completely.
     LargeKey,
-    /// The budget is spent, after this number of buckets of the partition.
+    /// The scan's read budget ran out after this many hash buckets of the partition.
     Spent(u64),
 }
 
@@ -148,7 +151,7 @@ impl Scan {
         Self { budget, wall_ms, cost, next_expiry_ms: u64::MAX, tallies, run, bucket: 0, is_cut: false }
     }
 
-    /// Reads a partition from its start, and returns the number of buckets that fitted the budget.
+    /// Reads a partition until the scan's read budget is spent. Returns the number of hash buckets read.
     fn partition(&mut self, store: &dyn Read, partition: PartitionId, held: &Held) -> Result<u64, StoreError> {
         let mut start = partition.0.to_be_bytes().to_vec();
         let end = [partition.0.to_be_bytes(), (BUCKETS as u16).to_be_bytes()].concat();
@@ -191,7 +194,8 @@ impl Scan {
         self.bucket = place.bucket;
         self.cost.add(bytes);
         self.run.cost.add(bytes);
-        // Dropped keyspaces and copies that have moved away count for no keyspace. The scrub reports damaged records.
+        // Skip the records of dropped keyspaces and of partitions that have moved away. Also skip damaged records,
+        // which the scrub reports.
         let (rule, record) = (held.get(&key.keyspace)?, Record::decode(&Bytes::copy_from_slice(value)).ok()?);
         let is_dead = match rule {
             PurgeRule::Latest => record.last_write().is_none_or(|version| version.is_absent(self.wall_ms)),
@@ -215,7 +219,7 @@ impl Scan {
         tally.totals = tally.totals.plus(totals);
     }
 
-    /// Ends a partition key early, and returns the engine key that follows all its sort keys.
+    /// Skips the rest of the current partition key. Returns the storage key at which the scan continues.
     fn skip_run(&mut self) -> Vec<u8> {
         let (mut next, tally) = (self.run.prefix.clone(), self.tallies.entry(self.run.keyspace).or_default());
         if tally.outlier.is_none() && self.run.totals != Totals::default() {
@@ -229,7 +233,7 @@ impl Scan {
         next
     }
 
-    /// Reads the given partitions until the budget is spent, and returns the number of buckets read.
+    /// Reads the given partitions until the scan's read budget is spent. Returns the number of hash buckets read.
     fn partitions(&mut self, store: &dyn Read, owned: &[(PartitionId, Held)]) -> Result<u64, StoreError> {
         let mut buckets = 0;
         for (partition, held) in owned {
@@ -241,7 +245,7 @@ impl Scan {
         Ok(buckets)
     }
 
-    /// Scales the tallies to the `owned` partitions, and to all `partitions` of the cluster.
+    /// Extrapolates the sampled size of each keyspace to this node's `owned` partitions, and to the whole cluster.
     fn estimates(&self, owned: &[(PartitionId, Held)], partitions: u64) -> BTreeMap<KeyspaceId, Estimate> {
         let all = partitions * u64::from(BUCKETS);
         let estimate = |(keyspace, tally): (&KeyspaceId, &Tally)| {
@@ -254,8 +258,9 @@ impl Scan {
         self.tallies.iter().filter(|(_, tally)| tally.buckets > 0).map(estimate).collect()
     }
 
-    /// Whether the engine holds far more than the `read` buckets suggest for all `owned` buckets. The engine's numbers
-    /// include old versions and fixed files, so only a large difference in both counts.
+    /// Whether the storage engine holds far more records and bytes than estimated. The estimate extrapolates from
+    /// `read` hash buckets to all `owned` buckets. Small differences are normal, because the engine also counts old
+    /// versions and fixed files.
     fn has_missed_data(&self, stats: &StoreStats, read: u64, owned: u64) -> bool {
         let limit = |count| scale(count, owned * MISSED_FACTOR, read);
         read < owned
@@ -279,7 +284,8 @@ pub(super) fn take(
     let mut owned: Vec<_> = state.partitions().map(|partition| (partition, held(partition))).collect();
     let partitions = owned.len() as u64;
     owned.retain(|(_, held)| !held.is_empty());
-    // A keyspace with few copies is in only some of the node's partitions. Those come first, so the sample has it.
+    // Read the partitions with the most keyspaces first. Otherwise the scan could miss a keyspace with few replicas,
+    // which is in only some of this node's partitions.
     owned.sort_by_key(|(_, held)| Reverse(held.len()));
     let mut scan = Scan::new(budget, wall_ms);
     let read = scan.partitions(store, &owned)?;

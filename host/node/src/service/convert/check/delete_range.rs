@@ -12,8 +12,8 @@ use mks_proto::v1;
 const LIMIT_DEFAULT: u32 = 500;
 
 impl Checker<'_> {
-    /// Validates and authorizes a range delete. Returns the request that lists the keys of its next page, and whether
-    /// their deletes need causal contexts.
+    /// Validates and authorizes a range delete. Returns the read request that lists the next page of keys to delete.
+    /// Also returns whether each delete needs a causal context.
     pub(crate) fn delete_range(self, request: v1::DeleteRangeRequest) -> Result<(Request, bool), Fault> {
         let (_, keyspace) = self.key(OperationKind::Delete, request.key.clone())?;
         self.key(OperationKind::Range, request.key.clone())?;
@@ -46,7 +46,7 @@ impl Checker<'_> {
     }
 }
 
-/// Rejects a request that may select more keys than its client meant.
+/// Guards against deleting too many keys by accident. A range delete must set either `all` or non-empty bounds.
 fn check_selection(request: &v1::DeleteRangeRequest) -> Result<(), Fault> {
     let bounds = [("prefix", &request.prefix), ("start", &request.start), ("end", &request.end)];
     if let Some((name, _)) = bounds.iter().find(|(_, bound)| bound.as_ref().is_some_and(Bytes::is_empty)) {

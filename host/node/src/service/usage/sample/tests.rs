@@ -1,4 +1,4 @@
-//! Tests of the sample on a store in memory, with a small budget.
+//! Tests the estimation of keyspace sizes, with an in-memory store and a small read budget.
 
 use super::*;
 use mks_logic::model::id::{Dot, Epoch};
@@ -12,7 +12,7 @@ const KEYSPACE: KeyspaceId = KeyspaceId(1);
 const SMALL_BUDGET: Cost = Cost { records: 1_000, bytes: 1 << 20 };
 const NOW_MS: u64 = 5_000;
 
-/// A record with a value that expires at `expires_ms`, or a tombstone if that is `None`.
+/// Builds a record whose value expires at `expires_ms`. Builds a tombstone if `expires_ms` is `None`.
 fn record(partition_key: &str, sort_key: u32, expires_ms: Option<u64>) -> Change {
     let sort_key = Bytes::copy_from_slice(&sort_key.to_be_bytes());
     let key = Key { keyspace: KEYSPACE, partition_key: partition_key.to_owned().into(), sort_key };
@@ -31,7 +31,7 @@ fn small_keys(count: u32) -> impl Iterator<Item = Change> {
     (0..count).map(|index| record(&format!("k{index}"), 0, Some(0)))
 }
 
-/// Samples the first `owned` of four partitions.
+/// Stores `records`, and estimates their size on a node that owns the first `owned` of four partitions.
 fn sampled(records: impl IntoIterator<Item = Change>, owned: u16) -> (Estimate, Scan) {
     let store = mks_store::open(&Options { engine: Engine::Memory, ..Options::default() }).expect("it needs no disk");
     store.apply(records.into_iter().collect(), Durability::Os).expect("the batch is valid");
