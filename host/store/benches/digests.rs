@@ -116,8 +116,8 @@ impl MetaCache for CachedMeta {
     }
 }
 
-/// A resolver that keeps the last version in its input. The benchmark writes in timestamp order, so this equals last-
-/// write-wins.
+/// A resolver that keeps the last version in its input. That equals last-write-wins, because the benchmark writes in
+/// timestamp order.
 struct LastWins;
 
 impl Resolve for LastWins {

@@ -1,8 +1,8 @@
 //! Runs values through a chain of storage adapters, such as compression and encryption, on their way to and from the
 //! engine.
 //!
-//! Only user data passes through the adapters: records, hints, and corrupt records that scrub has quarantined. The
-//! epoch log, the node's metadata and the digests contain no user data, and change too often to justify the cost.
+//! Only user data passes through the adapters: records, hints, and corrupt records that scrub has quarantined. The Raft
+//! log, the node's metadata and the digests contain no user data, and change too often to justify the cost.
 //!
 //! Plugins have little memory, so a call gets at most [`CALL_BYTES`], and long values are split into parts. The engine
 //! stores a value in one of two formats:
@@ -320,8 +320,8 @@ impl<'a> Stored<'a> {
 
     /// Joins the decoded parts of a value. Returns `None` if a part could not be decoded, or the total length is wrong.
     ///
-    /// A part that names an unknown encryption key or format counts as corrupt too: with the wrong key or format, the
-    /// store would not have opened.
+    /// A part that names an unknown encryption key or format counts as corrupt too. A wrong configuration can't be the
+    /// cause, because the store checks its key and format when it opens.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
         let mut whole = true;

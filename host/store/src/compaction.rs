@@ -66,7 +66,7 @@ pub(crate) struct Compaction {
     pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) closing: Arc<Closing>,
     pub(crate) bytes_per_second: u64,
-    /// The size of the planned tables when the compaction began, bytes.
+    /// The initial size of the tables that this compaction rewrites, bytes.
     pub(crate) total_bytes: u64,
     pub(crate) done_bytes: AtomicU64,
 }
@@ -80,7 +80,8 @@ impl Compaction {
         if self.closing.wait(time) { Err(StoreError::Io("the store is closing".into())) } else { Ok(()) }
     }
 
-    /// Sleeps as long as the rate limit allots to `bytes`. The limit is lifted while a full disk rejects client writes.
+    /// Applies the compaction's rate limit: sleeps in proportion to `bytes`. Does not sleep while client writes are
+    /// rejected for lack of disk space.
     ///
     /// # Errors
     /// If the store is closing.
@@ -94,7 +95,7 @@ impl Compaction {
         self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Runs `rewrite` on each planned table. `rewrite` returns the size that the table had before, in bytes.
+    /// Calls `rewrite` for each table that must be compacted. `rewrite` returns the table's previous size in bytes.
     pub(crate) fn each_table(&self, rewrite: impl Fn(Table) -> Result<u64, StoreError>) -> Result<(), StoreError> {
         // A table without space for its compaction must not keep the other tables from freeing theirs.
         let mut outcome = Ok(());

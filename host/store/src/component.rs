@@ -93,8 +93,8 @@ impl Component {
 
     /// Runs the plugin's maintenance as if the disk were nearly full, which makes a plugin free all the space it can.
     fn maintain_urgently(&self, compaction: &Compaction) -> Result<(), StoreError> {
-        // Under constant overwrites a plugin always has more work. So stop after twice the size of its files, plus a
-        // step to delete each file.
+        // Under constant overwrites, a plugin's maintenance never ends. So allow only enough calls to process and
+        // delete each of its files twice.
         let files = fs::read_dir(&self.directory).map_or(0, Iterator::count) as u64;
         for _ in 0..2 * (self.disk_bytes() / MAINTAIN_BYTES + files + 1) {
             let is_exhausted = compaction.space.level() == FreeSpace::Exhausted;
@@ -104,7 +104,7 @@ impl Component {
                 return if is_exhausted { Err(full) } else { Ok(()) };
             }
             compaction.advance(MAINTAIN_BYTES);
-            // A step blocks all other calls of the plugin, so leave them at least half of the time.
+            // A maintenance call blocks reads and writes, so pause for as long as the call took.
             compaction.pause(began.elapsed())?;
             if self.pressure() <= 0.0 {
                 compaction.throttle(MAINTAIN_BYTES)?;

@@ -5,7 +5,7 @@ use mks_logic::port::{Batch, Change, StoreError, Table};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// Most stored keys that one `DeleteRange` may cover on an engine without range tombstones.
+/// Maximum number of stored keys that one `DeleteRange` may cover on an engine without range tombstones.
 pub const RANGE_DELETE_KEYS_MAX: usize = 100_000;
 
 /// The final change of each key: the value to set, or `None` to delete the key.

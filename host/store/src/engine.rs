@@ -73,7 +73,7 @@ pub(crate) trait Engine: Read + Send + Sync {
 
     fn disk_bytes(&self) -> u64;
 
-    /// Measures one table. The call may take milliseconds.
+    /// Returns the size and the entry counts of one table. The call may take milliseconds.
     fn usage(&self, table: Table) -> Usage;
 
     /// Frees the space of the data that was deleted before this call. Reads and writes continue meanwhile.
@@ -83,8 +83,8 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// fails. Some space may have been freed.
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError>;
 
-    /// Makes a running [`Self::compact`] return soon, if the engine can't poll for the closing of the store. The engine
-    /// gets no writes afterwards.
+    /// Aborts a running [`Self::compact`] when the store closes. No writes follow this call. An engine needs this
+    /// method only if its compaction can't check whether the store is closing.
     fn interrupt_compaction(&self) {}
 }
 

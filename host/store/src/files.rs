@@ -87,11 +87,11 @@ struct Measured {
 
 impl DirectorySize {
     pub(crate) fn new(directory: &Path) -> Self {
-        // Resolve symbolic links here, because the measurement follows none.
+        // Resolve symbolic links here, because the function that measures disk usage does not follow them.
         Self { directory: directory.canonicalize().unwrap_or_else(|_| directory.to_owned()), last: Mutex::new(None) }
     }
 
-    /// Returns the disk usage in bytes. A `generation` other than that of the previous call forces a new measurement.
+    /// Returns the disk usage in bytes, possibly from the cache. Pass a new `generation` to invalidate the cache.
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
         let (mut last, began) = (lock(&self.last), Instant::now());
         if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {
@@ -130,8 +130,8 @@ impl Lock {
         }
         match taken {
             Ok(()) => {
-                // The process id only improves the error message of the next process, so it is not synced. On a full
-                // disk this write fails, and the lock is still valid.
+                // Write the process id, so that a process that finds the file locked can name the holder. The lock is
+                // valid without the id, so skip the fsync and ignore errors such as a full disk.
                 let noted = file.set_len(0).and_then(|()| file.rewind());
                 drop(noted.and_then(|()| write!(file, "{}", std::process::id())));
                 Ok(LockOutcome::Acquired(Self { _file: file }))

@@ -135,17 +135,18 @@ pub struct Options {
     /// Compress the lower levels of the LSM tree and the blob files with LZ4. fjall keeps the setting that the store
     /// was created with.
     pub compression: bool,
-    /// Free space that must remain on the disk. Flushes and compactions need it, and no engine survives a full disk
-    /// during one.
+    /// The reserve: disk space that must stay free for flushes and compactions. No engine survives running out of space
+    /// during a flush or compaction.
     ///
-    /// Below the reserve, records and hints are rejected with `Full`, but deletes are accepted. Below half of it, only
-    /// writes to the epoch log and the node's metadata are accepted, down to 1/64 of it.
+    /// With less free space than the reserve, records and hints are rejected with `Full`, but deletes are accepted.
+    /// With less than half of the reserve, only writes to the Raft log and the node's metadata are accepted. These
+    /// writes fail below 1/64 of the reserve.
     ///
     /// fjall raises the reserve to what its compactions may need: 48 times `memtable_bytes`, at most 1.5 GiB. 0
     /// disables the reserve for all engines, and is meant for tests.
     pub reserve_bytes: u64,
-    /// Rate limit of the compactions that free the space of deleted data. It is lifted while the disk has less free
-    /// space than the reserve.
+    /// Rate limit of the compactions that free the space of deleted data. The limit does not apply while the disk has
+    /// less than `reserve_bytes` free.
     pub reclaim_bytes_per_second: u64,
     /// A second (shadow) engine, which mirrors every write and is compared with the primary engine. With `None`, the
     /// files of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
@@ -158,15 +159,15 @@ pub struct Options {
 /// Options of a shadow engine, which receives every batch and is compared with the primary engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowOptions {
-    /// Options of the shadow's engine. [`Engine::Memory`] fails, because it persists nothing.
+    /// Options of the engine that mirrors the primary store. [`Engine::Memory`] fails, because it persists nothing.
     ///
-    /// `directory`, `reserve_bytes` and `shadow` are ignored. The shadow is stored inside the primary store's
-    /// directory, and keeps twice the primary's reserve free.
+    /// `directory`, `reserve_bytes` and `shadow` are ignored. The mirror is stored inside the primary store's
+    /// directory, and keeps twice the primary's `reserve_bytes` free.
     pub engine: Options,
     /// Limit on the writes queued for the shadow (mirror) engine, bytes. An overflow stops that engine. An empty queue
     /// accepts a batch of any size.
     pub queue_bytes_max: u64,
-    /// Rate limit of the backfill, which copies the primary store's existing data to the shadow.
+    /// Rate limit for copying the primary store's existing data to the shadow (mirror) engine.
     pub fill_bytes_per_second: u64,
     /// Pause after each key range that is compared between the primary and shadow engines. All tables take turns.
     pub compare_every: Duration,

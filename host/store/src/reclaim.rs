@@ -30,18 +30,18 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const SHARE: u64 = 4;
 /// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
 const SHARE_LOW: u64 = 16;
-/// On a full disk, a smaller share of deleted data is freed too. Such a compaction first waits this many times the
-/// duration of the previous compaction.
+/// On a full disk, even a table with a tiny share of deleted data is compacted. The pause before such a compaction is
+/// this many times the duration of the previous compaction.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
-/// Less deleted data than this is not worth a compaction, bytes.
+/// Minimum bytes of deleted data that justify a compaction.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// This many tombstones slow down the scans of a small table, so they justify a compaction however small they are.
 const TOMBSTONES_MIN: u64 = 1_000;
 
 /// The engine's journal is replaced when no compaction has been due for this long, which means that deletes have ended.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-/// Smallest journal that is replaced without a request, bytes. fjall writes up to 64 MB to replace a journal.
+/// Minimum size at which a journal is replaced automatically, bytes. fjall writes up to 64 MB to replace a journal.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
@@ -67,7 +67,7 @@ struct State {
     is_requested: bool,
     running: Option<Arc<Compaction>>,
     reclaimed_bytes: u64,
-    /// The bytes of deleted data that the engine's tombstones suggested at the last check.
+    /// The bytes of deleted data, estimated from the engine's tombstone count at the last check.
     counted_bytes: u64,
 }
 
@@ -89,7 +89,8 @@ impl Reclaimer {
         }
     }
 
-    /// Requests a compaction of all tables. Returns the number of compactions that will have ended with it.
+    /// Requests a compaction of all tables. The request is complete when the count of ended compactions reaches the
+    /// returned number.
     pub(crate) fn request(&self) -> u64 {
         let mut state = lock(&self.shared.state);
         if self.thread.is_none() {
@@ -167,7 +168,7 @@ struct Previous {
 }
 
 impl Previous {
-    /// Returns the compaction that is due `elapsed` after the previous one ended, if any.
+    /// Returns the compaction that is due now, if any. `elapsed` is the time since the previous compaction ended.
     fn next_plan(&self, elapsed: Duration, garbage: &Garbage, free: FreeSpace, is_full: bool) -> Option<Plan> {
         let has_grown = |bytes: u64| garbage.bytes() >= bytes + GARBAGE_BYTES_MIN.max(bytes / SHARE);
         let retry_after = if is_full { CHECK_EVERY } else { RETRY_AFTER };

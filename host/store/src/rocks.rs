@@ -115,13 +115,16 @@ impl Rocks {
         Ok(live)
     }
 
-    /// Compacts all files of `table` within the disk budget. Returns their size before, in bytes.
+    /// Compacts all files of `table`, in steps that fit the free disk space. Returns the table's previous size in
+    /// bytes.
     fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<u64, StoreError> {
         let (bytes, budget) = (self.usage(table).bytes, compaction.space.compaction_budget()?);
-        // RocksDB may exceed its input limit, because it takes whole files. So the limit is half of the budget.
+        // RocksDB compacts whole files, so it may exceed its input limit. Set the limit to half of the usable disk
+        // space.
         let step_bytes = (budget / 2).clamp(FILE_BYTES, COMPACTION_BYTES);
         let output_bytes = self.output_bytes(table, compaction, bytes.min(2 * step_bytes))?;
-        // A blob file is deleted only after all key ranges are compacted, so rewriting all needs space for all.
+        // RocksDB deletes a blob file only after all key ranges are compacted. So rewriting the blob files needs disk
+        // space for a copy of all live data in the table.
         let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
         let rewrites_blobs = blob_bytes > 0 && self.output_bytes(table, compaction, bytes).is_ok();
         let has_limits = bytes > step_bytes || rewrites_blobs;
@@ -156,7 +159,7 @@ impl Rocks {
             check_space(compaction)?;
             let before = self.property(table, "rocksdb.live-sst-files-size");
             self.database.compact_range_cf_opt(self.family(table), start.as_ref(), end.as_ref(), &how);
-            // The call returns no status, so failures show only in this counter.
+            // `compact_range_cf_opt` returns no status, so detect failures through RocksDB's error counter.
             if self.property(table, "rocksdb.background-errors") > errors {
                 return Err(StoreError::Io(format!(
                     "RocksDB's file LOG in {} has the cause",

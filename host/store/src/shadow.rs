@@ -5,10 +5,10 @@
 //! shadow's thread applies (`follow`). A full queue or any error stops the shadow, because a copy that misses a batch
 //! can't be compared. The next start backfills a new shadow.
 //!
-//! A file in the shadow's directory, the *mark*, shows at startup that both engines are in sync. It holds the number of
-//! the primary's last beacon. The mark is written at a clean shutdown after the shadow is synced, and removed before
-//! the next write. A killed process leaves no mark, and the shadow is backfilled again: batches lost from the queue
-//! would look like a bug of the engine.
+//! A file in the shadow's directory, the *mark*, shows at startup that both engines are in sync. The mark holds the
+//! primary's final write position (beacon number). The mark is written at a clean shutdown after the shadow is synced,
+//! and removed before the next write. A killed process leaves no mark, so the shadow is backfilled again. Otherwise
+//! batches lost from the queue would look like a bug of the engine.
 
 mod follow;
 
@@ -104,7 +104,8 @@ pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> 
     }
 }
 
-/// Reads and durably deletes the file that declares the shadow engine in sync, as the next write may make it false.
+/// Reads and durably deletes the file that declares the shadow (mirror) engine in sync with the primary. The two
+/// engines may differ after the next write.
 pub(crate) fn take_mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     let mark = mark(home)?;
     let taken = match fs::remove_file(home.shadow().join(MARK)) {
@@ -182,7 +183,7 @@ impl Shadow {
         self.shared.garbage_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Requests a full compaction of the shadow engine. The store does not wait for it.
+    /// Requests a full compaction of the shadow (mirror) engine, and returns without waiting.
     pub(crate) fn request_compaction(&self) {
         self.shared.is_compaction_requested.store(true, Ordering::Relaxed);
     }
@@ -224,7 +225,7 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     is_active: AtomicBool,
-    /// Deleted bytes that the caller has reported, and that the shadow's thread has not passed to its engine yet.
+    /// Bytes of deleted data that the caller has reported. The mirroring thread has yet to pass them to its engine.
     garbage_bytes: AtomicU64,
     is_compaction_requested: AtomicBool,
     stats: Mutex<ShadowStats>,
@@ -335,7 +336,7 @@ impl Shared {
         stats.compared += compared.entries;
         stats.differing += compared.differing.len() as u64;
         for sample in compared.differing.iter().map(ToString::to_string) {
-            // Comparisons cycle through the tables, so they find the same difference repeatedly.
+            // The two engines are compared in an endless cycle, so skip differences that are already listed.
             if stats.samples.len() < SAMPLES_MAX && !stats.samples.contains(&sample) {
                 stats.samples.push(sample);
             }

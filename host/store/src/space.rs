@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Free space is checked after this many bytes of batches, and for every batch while it is below the reserve.
+/// Free space is checked after this many written bytes. On a nearly full disk, it is checked for every batch.
 const CHECK_EVERY_BYTES: u64 = 1 << 20;
 
 /// Free space is also checked when the last check is this old, because other programs write to the disk too.
@@ -79,8 +79,9 @@ impl SpaceMonitor {
         Ok(())
     }
 
-    /// Returns the bytes that a compaction may write before it deletes its input. That is half of the free space above
-    /// the reserve, or the reserve except for its last quarter, whichever is more.
+    /// Returns the bytes that a compaction may write before it deletes its input. This is the larger of two amounts:
+    /// - half of the free space beyond the reserved disk space
+    /// - the free part of the reserved disk space, minus a quarter of the reserved size
     ///
     /// # Errors
     /// [`StoreError::Io`] if the free space can't be read.
@@ -89,7 +90,8 @@ impl SpaceMonitor {
         Ok((free.saturating_sub(self.reserve) / 2).max(free.min(self.reserve).saturating_sub(self.reserve / 4)))
     }
 
-    /// Keeps client writes from taking the `bytes` that a compaction is about to write. Replaces the previous amount.
+    /// Reserves `bytes` of disk space for a compaction's output, so that client writes can't use that space. Replaces
+    /// the previous reservation.
     pub(crate) fn set_aside(&self, bytes: u64) {
         self.set_aside.store(bytes, Ordering::Relaxed);
     }
@@ -102,8 +104,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes write tombstones, which may fill half of the reserved disk space before compactions free any. So
-            // the threshold for an exhausted disk is lower: an eighth of the reserve.
+            // The disk counts as exhausted only when an eighth of the reserved space is left. The tombstones of deletes
+            // may fill half of the reserved space before compactions free any.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

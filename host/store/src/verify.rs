@@ -12,7 +12,7 @@ use crate::{shadow, swap};
 use mks_logic::port::Table;
 use std::fs;
 
-/// Bytes that one step of the comparison reads from each store. Progress is reported after each step.
+/// Bytes that are read at a time from the primary store and from its mirror. Progress is reported after each page.
 const PAGE_BYTES: u64 = 1 << 20;
 
 /// Maximum number of differing keys that a comparison lists. Further differences are only counted.
@@ -61,7 +61,7 @@ impl Verified {
     }
 }
 
-/// Compares all data of the closed store in `options.directory` with its shadow, and changes nothing.
+/// Compares all data of the closed store in `options.directory` with its shadow (mirror), and changes nothing.
 ///
 /// `on_progress` is called after each page. The engines are taken from the marker files, not from `options`.
 ///
@@ -74,7 +74,7 @@ pub fn verify(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Resu
     compare_all(&home, options, on_progress)
 }
 
-/// Runs [`verify`] and, if there is no difference, makes the shadow the primary store.
+/// Runs [`verify`] and, if there is no difference, makes the shadow (mirror) store the primary store.
 ///
 /// The old primary remains in `replaced`. The next start keeps the store with the configured engine, and deletes the
 /// other. No shadow is left.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// Sorted runs in level 0 at which they are merged into level 1, if a long merge occupies their usual target level.
+/// While a long merge occupies the usual target level, level 0 is merged into level 1 at this many sorted runs.
 const RUNS_DIVERTED: usize = 6;
 /// Interval at which level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);

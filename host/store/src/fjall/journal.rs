@@ -4,8 +4,8 @@
 //! It also silently truncates a journal at the first undecodable entry, so a bit flip can drop acknowledged batches.
 //!
 //! This module distinguishes the two cases. Each journal is synced before the next one is created, so an invalid batch
-//! in an older journal is corruption. The newest journal is truncated after its last valid batch. The beacon check then
-//! detects whether synced data was lost.
+//! in an older journal is corruption. The newest journal is truncated after its last valid batch. A separate check at
+//! startup (`beacons`) then detects whether synced data was lost.
 //!
 //! A batch is `1, items: u32, seqno: u64`, then per item `2, type: u8, compression: u8, keyspace: u64, key length: u16,
 //! value length: u32, stored length: u32, key, stored value` or `4, keyspace: u64`, then `3, xxh3 of all items: u64,

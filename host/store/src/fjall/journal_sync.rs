@@ -4,9 +4,9 @@
 //! unsynced writes, that fsync takes about 100 ms. So a thread syncs the newest journal as it grows, without blocking
 //! writers. RocksDB does the same with `wal_bytes_per_sync`.
 //!
-//! Linux reports a write-back error only once per open file. On fjall's descriptor, a worker may consume the error, and
-//! it poisons the database only after it has unlocked the journal. A sync that waited for that lock would then succeed
-//! although its data is lost. So durable writes sync a separate descriptor, which gets its own report of the error.
+//! Linux reports a write-back error only once per open file. A worker thread of fjall may consume that report. The
+//! worker unlocks the journal before it marks the database as failed. A sync that waited for the lock would then
+//! succeed despite the lost data. So durable writes sync a separate descriptor, which gets its own report of the error.
 
 use super::journal;
 use crate::failure::Failure;
@@ -101,8 +101,8 @@ fn write_back(directory: &Path) -> io::Result<()> {
     open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
 }
 
-/// Points `newest` at the newest journal. After a rotation, this first syncs the previous journal again: fjall's own
-/// fsync of it may have missed an error that was already reported on fjall's descriptor.
+/// Points `newest` at the newest journal. After a rotation, first syncs the previous journal again. fjall's own fsync
+/// may have missed a write error, because Linux reports an error only once per descriptor.
 fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
     let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
     if newest.as_ref().is_some_and(|(known, _)| *known == path) {

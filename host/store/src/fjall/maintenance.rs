@@ -35,7 +35,7 @@ pub(super) struct Maintenance {
     begun: AtomicU64,
     /// The latest time before which all deleted files are known to be freed.
     trash_emptied: Arc<Mutex<Instant>>,
-    /// Has a further reference while a merge for deleted data runs.
+    /// The reference count is above 1 while a merge runs that frees the space of deleted data.
     merges: Arc<()>,
     /// Dropping these senders stops the threads. They are `None` only during `drop`.
     trash: Option<Sender<TrashTask>>,
@@ -71,7 +71,8 @@ impl Maintenance {
         Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, trash, wake, running, threads })
     }
 
-    /// Starts to free the files that fjall has deleted. Returns the time for [`Self::has_emptied_trash_since`].
+    /// Starts to free the files that fjall has deleted. Pass the result to [`Self::has_emptied_trash_since`] to check
+    /// for completion.
     pub(super) fn collect_trash(&self) -> Instant {
         let now = Instant::now();
         let _ = self.trash.as_ref().map(|trash| trash.send(TrashTask::Collect));
@@ -83,12 +84,12 @@ impl Maintenance {
         *lock(&self.trash_emptied) >= time
     }
 
-    /// Announces a merge that may occupy the levels below level 0 for long. It lasts until the result is dropped.
+    /// Returns a guard to hold during a long merge. The guard signals that the levels below level 0 may be busy.
     pub(super) fn merging(&self) -> Arc<()> {
         Arc::clone(&self.merges)
     }
 
-    /// Wakes the thread that writes SSTables back to disk, if fjall has begun a new one. Called after each commit.
+    /// Called after each commit. If fjall has begun a new SSTable, wakes the thread that writes SSTables back to disk.
     pub(super) fn committed(&self) {
         let begun = self.keyspaces.iter().map(|keyspace| keyspace.tree.next_table_id()).sum();
         if self.begun.swap(begun, Ordering::Relaxed) != begun {

@@ -23,11 +23,11 @@ const LAST_LEVEL: u8 = 6;
 const MAJOR_INPUT_MAX: u64 = 16;
 const MAJOR_OUTPUT_MAX: u64 = 2;
 
-/// Most files into which a level is split for a stepwise merge. With more, fjall takes too long to choose a step.
+/// Maximum number of small files that a level is split into. With more files, fjall takes too long to choose a merge.
 const PIECES_MAX: u64 = 256;
 
-/// Most files that a level may have for a split. The split puts them into level 0 with one more file, and fjall's
-/// workers would merge four files there.
+/// A level is split into small files only if it has at most this many files. Splitting moves the files to level 0 and
+/// adds one more. Four files in level 0 would trigger fjall's own compaction.
 const SPLIT_FILES_MAX: usize = 2;
 
 /// A reserved key that scans never return. Writing it advances fjall's sequence number, and pads the journal.
@@ -79,13 +79,13 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Returns the input of the smallest merge of the level `number` that fjall's leveled strategy can choose. The strategy
-/// takes consecutive files of the next level, and the files of this level that lie within their key range.
+/// Returns the input files of the smallest merge that fjall's leveled compaction can choose for level `number`. Such a
+/// merge takes consecutive files of the next level, plus the files of level `number` within their key range.
 fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
     let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {
         let keys = &file.metadata.key_range;
-        // The strategy moves a file that overlaps nothing below it, which writes no data.
+        // If a file overlaps nothing in the next level, fjall moves the file down without writing any data.
         let next = lower.get(lower.partition_point(|below| below.metadata.key_range.max() < keys.min()));
         if next.is_none_or(|next| next.metadata.key_range.min() > keys.max()) {
             return Some(Vec::new());
@@ -100,22 +100,23 @@ fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>
     upper.iter().filter_map(step).min_by_key(|input| bytes_of(input))
 }
 
-/// Returns a strategy that chooses the [`smallest_step`] of the level `number`, which has an input of `input_bytes`.
+/// Returns a compaction strategy that makes fjall run the smallest merge of level `number` ([`smallest_step`]).
+/// `input_bytes` is the size of that merge's input.
 ///
-/// The leveled strategy compacts the level that exceeds its size limit by the largest factor. The limit of the highest
-/// level in use is the size of one output file, and each ratio leads to the limit of the next level.
+/// fjall compacts the level with the highest score, which is the level's size divided by its size limit. The highest
+/// level in use has a limit of one output file. Each further limit is the previous limit times a configured ratio.
 fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
-    // The strategy refuses an input of more than 50 times the size of an output file.
+    // fjall's leveled compaction rejects an input of more than 50 times the size of an output file.
     let strategy = |file_bytes: u64| Leveled::default().with_table_target_size(file_bytes.max(input_bytes / 25));
     if number + 1 == LAST_LEVEL {
-        // With a threshold of 0, all limits are 0, and the strategy chooses the deepest level.
+        // A level-0 threshold of 0 sets the size limit of every level to 0. fjall then compacts the deepest level.
         return Arc::new(strategy(table_bytes).with_l0_threshold(0));
     }
     let levels_above = (1..number).skip_while(|above| ids(keyspace, *above).is_empty()).count();
     let (ratios, file_bytes) = match levels_above.checked_sub(1) {
-        // These ratios give the level a limit of 0, and all levels below it no limit.
+        // Choose the size ratios so that level `number` has a size limit of 0, and deeper levels have no limit.
         Some(between) => ([vec![1.0; between], vec![1e-20, 1e30]].concat(), table_bytes),
-        // The factor of level 0 is its number of files.
+        // Level `number` must get a higher compaction score than level 0, whose score is its number of files.
         None => (vec![f32::MAX], bytes_of(&level(keyspace, number)) / (ids(keyspace, 0).len() as u64 + 2)),
     };
     Arc::new(strategy(file_bytes.min(table_bytes)).with_l0_threshold(1).with_level_ratio_policy(ratios))
@@ -149,7 +150,7 @@ impl Rewrite<'_> {
         self.compaction.pause(time)
     }
 
-    /// Runs a call that changes fjall's files. A failure stops the store, because their state is then unknown.
+    /// Runs a call that changes fjall's files. A failure leaves the files in an unknown state, so it stops the store.
     fn change<T>(&self, call: impl FnOnce() -> Result<T, fjall::Error>) -> Result<T, StoreError> {
         self.pause(Duration::ZERO)?;
         let outcome = catch_corruption(|| call().map_err(|e| read_error(&e)));
@@ -162,8 +163,9 @@ impl Rewrite<'_> {
     fn flush(&self, tables: &[Table]) -> Result<(), StoreError> {
         for keyspace in tables.iter().map(|table| self.fjall.tables.of(*table)) {
             let seqno = self.fjall.database.seqno();
-            // fjall deletes a journal only if each keyspace has an entry in its files that is at least as new. A
-            // compaction may drop a tombstone, so the newest entry must be a value.
+            // fjall deletes a journal only after every keyspace has flushed an entry at least as new as the journal's
+            // entries. So write a dummy value before the flush. A tombstone would not do, because a compaction may drop
+            // it.
             self.change(|| keyspace.insert(FILLER_KEY, []).and_then(|()| keyspace.rotate_memtable()))?;
             while keyspace.tree.get_highest_persisted_seqno().is_none_or(|newest| newest < seqno) {
                 self.pause(POLL)?;
@@ -174,15 +176,15 @@ impl Rewrite<'_> {
 
     /// Flushes all memtables, and frees the replaced files.
     ///
-    /// After a flush, fjall's workers run several overdue compactions at once, and keep all their input. So on a nearly
-    /// full disk, this first runs these compactions one by one.
+    /// After a flush, fjall's workers run several overdue compactions at once, and the input files of all stay on disk.
+    /// So on a nearly full disk, this function first runs the overdue compactions one by one.
     fn flush_all(&self) -> Result<(), StoreError> {
         for table in Table::ALL {
             let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
             while self.compaction.space.level() == FreeSpace::Low && began.elapsed() < WAIT_MAX {
                 let (before, strategy) = (keyspace.tree.current_version().id(), &keyspace.config.compaction_strategy);
                 self.merge(keyspace, |seqno| keyspace.tree.compact(strategy.clone(), seqno))?;
-                // `release` flushes the metadata, so that table would never come to rest.
+                // Compact the metadata table only once: `release` flushes that table, which creates new work each time.
                 if table == Table::Meta || keyspace.tree.current_version().id() == before {
                     break;
                 }
@@ -237,7 +239,7 @@ impl Rewrite<'_> {
             self.merge(keyspace, |seqno| keyspace.tree.major_compact(table_bytes, seqno))?;
             return Ok(bytes);
         }
-        // A level that does not fit must not keep the levels below it from freeing space.
+        // If the disk has no space to merge one level, still merge the deeper levels, which may free space.
         let mut outcome = Ok(bytes);
         for upper in 0..LAST_LEVEL {
             match self.pull_down(table, upper) {
@@ -260,7 +262,7 @@ impl Rewrite<'_> {
         Ok(bytes)
     }
 
-    /// Returns the bytes that a merge of `input` into the level `target` keeps. Stops counting above `bytes_max`.
+    /// Returns the output size of merging `input` into level `target`, in bytes. Stops counting above `bytes_max`.
     ///
     /// A scan of the keyspace would count too little, because it also applies the tombstones outside of `input`.
     fn measure_output(&self, input: &[lsm_tree::Table], target: u8, bytes_max: u64) -> Result<u64, StoreError> {
@@ -281,8 +283,8 @@ impl Rewrite<'_> {
         Ok(bytes)
     }
 
-    /// Merges the level `upper` of `table` with the level below. If the disk has no space for the output, it merges in
-    /// smaller steps.
+    /// Merges level `upper` of `table` into the next level. If the disk has no space for the whole output, merges a few
+    /// files at a time.
     fn pull_down(&self, table: Table, upper: u8) -> Result<(), StoreError> {
         let (keyspace, mut began) = (self.fjall.tables.of(table), Instant::now());
         let (is_last, input) = (upper + 1 == LAST_LEVEL, || files_in(keyspace, upper..=upper + 1));
@@ -293,11 +295,12 @@ impl Rewrite<'_> {
                 }
                 let files = ids(keyspace, upper).len();
                 let refused_bytes = self.merge_in_steps(table, upper)?;
-                // No step takes a file that reaches beyond an end of the next level. If it is one of many, it may stay.
+                // A partial merge skips files that extend beyond the key range of the next level. Leave such files in
+                // place if at least half of the level's files were merged.
                 if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
                 }
-                // The merge may fit once the level below has been emptied.
+                // Merge the next level further down first. That shrinks this merge, so its output may then fit on disk.
                 if !is_last {
                     let below = ids(keyspace, upper + 1).len();
                     self.merge_in_steps(table, upper + 1)?;
@@ -339,8 +342,9 @@ impl Rewrite<'_> {
         if bytes > budget {
             return Ok(());
         }
-        // Only a merge of level 0 lets the caller choose small files, so move the level there. Reads take level 0 for
-        // the newest data. So the levels between must be empty, and no flush may add a file before the move.
+        // Move the files to level 0, because only a merge of level 0 lets the caller choose a small output file size.
+        // Reads assume that level 0 has the newest data. So all higher levels must be empty, and no flush may add a
+        // file before the move.
         let no_flush = keyspace.tree.get_flush_lock();
         if !files_in(keyspace, 0..=LAST_LEVEL - 2).is_empty() {
             return Ok(());
@@ -350,15 +354,15 @@ impl Rewrite<'_> {
         self.compaction.space.set_aside(bytes);
         // Add a second, overlapping file. fjall would move a single sorted run back without rewriting it.
         self.flush(&[table])?;
-        // The last level is larger than one file of this strategy, so the output forms a new level above it.
+        // fjall puts the output into a new level above the last level, because the last level exceeds one output file.
         let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
         let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
         self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
         self.release()
     }
 
-    /// Merges the level `upper` into the level below, a few files at a time. If it stops at a step that does not fit on
-    /// the disk, it returns the input bytes of that step.
+    /// Merges level `upper` into the next level, a few files per step. Stops if the disk has no space for a step, and
+    /// then returns the size of that step's input in bytes.
     fn merge_in_steps(&self, table: Table, upper: u8) -> Result<Option<u64>, StoreError> {
         let keyspace = self.fjall.tables.of(table);
         // The files of level 0 overlap, so they can only be merged all at once.
@@ -366,7 +370,8 @@ impl Rewrite<'_> {
         for _ in 0..steps_max {
             let Some(input) = smallest_step(keyspace, upper) else { break };
             let bytes = bytes_of(&input);
-            // Above the last level, fjall may merge level 0 instead, if the step is far larger than the upper level.
+            // If the input is far larger than level `upper`, fjall may merge level 0 instead. So require disk space for
+            // the whole input. A merge into the last level does not have this risk.
             let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
             if is_risky || self.make_space(&input, upper + 1)?.is_none() {
                 return Ok(Some(bytes));
@@ -401,7 +406,8 @@ impl Rewrite<'_> {
         }
         let (meta, filler) = (&self.fjall.tables.meta, fjall::Slice::from(vec![0xff; FILLER_BYTES as usize]));
         for _ in 0..=JOURNAL_BYTES / FILLER_BYTES {
-            // The second value replaces the first in the memtable, so the padding reaches only the journal.
+            // Write a large value and overwrite it with an empty one, so that the journal grows but the memtable does
+            // not.
             let mut batch = self.fjall.database.batch();
             batch.insert(meta, FILLER_KEY, filler.clone());
             batch.insert(meta, FILLER_KEY, []);

@@ -10,7 +10,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of files kept open to free their space gradually. The oldest, least likely to be deleted, are closed.
+/// Maximum number of files that are kept open, so that their space can be freed gradually. Above this limit the oldest
+/// file is closed, because fjall is least likely to delete it.
 const HELD_MAX: usize = 64;
 /// A deleted file is truncated in steps of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;

@@ -22,13 +22,14 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 
-/// Sorted runs in level 0 at which a compaction ignores its rate limit, because writers would soon wait for it.
+/// At this many sorted runs in level 0, a compaction ignores its rate limit, because writers would soon stall.
 const RUNS_HURRY: usize = 8;
 
 thread_local! {
-    /// The rate-limited compaction that this thread runs, and its keyspace. fjall calls the filter on the same thread.
+    /// The rate-limited compaction that this thread runs, and its keyspace. The compaction filter reads this value, as
+    /// fjall calls the filter on the compacting thread.
     static RUNNING: RefCell<Option<(Arc<Compaction>, Keyspace)>> = const { RefCell::new(None) };
-    /// Whether fjall has begun a merge on this thread, which it shows by creating a filter.
+    /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
     static HAS_MERGED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -46,7 +47,7 @@ pub(super) fn with_compaction(
     merged.map(|()| has_merged)
 }
 
-/// Accounts `bytes` of output to the rate-limited compaction of this thread, if the thread runs one.
+/// If this thread runs a rate-limited compaction, records `bytes` of progress and applies the rate limit.
 fn throttle(bytes: u64) -> std::io::Result<()> {
     RUNNING.with_borrow(|running| {
         let Some((compaction, keyspace)) = running else { return Ok(()) };
@@ -64,7 +65,7 @@ pub(super) struct WriteBack(Mutex<Vec<Growing>>);
 #[derive(Debug)]
 struct Growing {
     path: PathBuf,
-    /// `None` until fjall has created the file.
+    /// `None` until fjall has created the SSTable file.
     file: Option<File>,
     written_back: u64,
     grew: Instant,
@@ -101,8 +102,8 @@ impl Growing {
     }
 }
 
-/// Writes a range of `file` back to disk. Errors are ignored: Linux reports them to each open file, so fjall's fsync
-/// still fails.
+/// Writes a range of `file` back to disk. Ignoring an error is safe: Linux reports the error to every open descriptor,
+/// so fjall's own fsync still fails.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
 fn write_range(file: &File, offset: u64, bytes: u64) {

@@ -45,7 +45,7 @@ pub(super) fn run(setup: &ShadowSetup, store: &dyn Engine, write_lock: &Mutex<Wr
     (queue.bytes, queue.batches) = Default::default();
     drop(queue);
     let has_ended = lock(&shared.stats).state.has_ended();
-    // Delete the failed shadow engine's files if the primary needs the disk space. Otherwise keep them for debugging.
+    // Keep the files of a failed shadow (mirror) engine for debugging, unless the primary needs the disk space.
     if has_ended && space.was_below_reserve() {
         let live = StoreDirectory { directory: &setup.directory }.live();
         drop(

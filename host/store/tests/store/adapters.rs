@@ -163,7 +163,7 @@ fn only_user_data_passes_through_the_adapters() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // The digests table also stores quarantined (corrupt) records. They are user data, so they pass the adapters.
+    // The digests table also stores quarantined (corrupt) records. These are user data, so the adapters encode them.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };

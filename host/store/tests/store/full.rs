@@ -54,7 +54,7 @@ fn ballast(disk: &Path, leave: u64) -> PathBuf {
     path
 }
 
-/// Appends 1 MiB to the ballast file, or less if the disk becomes full.
+/// Takes up more disk space by appending 1 MiB to the file `ballast`, or less if the disk becomes full.
 fn grow(ballast: &Path) {
     let mut file = fs::OpenOptions::new().append(true).open(ballast).unwrap();
     for _ in 0..256 {
@@ -88,7 +88,7 @@ fn a_full_disk_is_reported_early_and_writes_resume_when_space_is_freed() {
         assert!(full.to_string().contains("bytes are free"), "{full}");
         model.check(&*store, n - 1);
         assert_eq!(history::last(&*store), n - 1, "{engine}: nothing of the refused batch is there");
-        // Simulate dropping a moved partition: a range delete, and a marker in the digests table.
+        // Simulate dropping a partition that has moved away: a range delete, plus a small put to the digests table.
         let moved_away = vec![
             Change::DeleteRange { table: Table::Records, start: "none".into(), end: "none!".into() },
             Change::Put { table: Table::Digests, key: "gone".into(), value: "none".into() },

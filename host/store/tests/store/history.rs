@@ -59,7 +59,7 @@ pub(crate) fn last(store: &dyn Store) -> u64 {
     value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap()))
 }
 
-/// The expected contents of a store after the first batches of the test sequence. It can only move forward.
+/// The expected contents of a store after the first batches of the test sequence. Applied batches can't be undone.
 #[derive(Default)]
 pub(crate) struct Model {
     batches: u64,

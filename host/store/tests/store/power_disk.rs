@@ -270,8 +270,8 @@ impl PowerDisk {
         self
     }
 
-    /// Mounts the disk until the session is dropped. If FUSE is not available, reports the test as skipped and returns
-    /// `None`.
+    /// Mounts the disk until the returned handle is dropped. If FUSE is not available, reports the test as skipped and
+    /// returns `None`.
     pub(crate) fn mount(&self, at: &Path) -> Option<BackgroundSession> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("power-disk".into()), MountOption::RW];

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: u64 = 16 << 10;
 /// Number of values that make up 16 MiB.
 const KEYS: u64 = 1_024;
-/// Keys from this number on are like those of small records: they begin with a hash, and have values of 1 KiB.
+/// The first key number of the small test records. Their keys begin with a hash, and their values have 1 KiB.
 const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
 const FIXED_BYTES: u64 = 4 << 20;
@@ -225,14 +225,14 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     // 12 MiB are deleted, and 20 MiB remain.
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
-    // RocksDB writes files of 64 MiB, so it can't work in steps on such a small disk.
+    // Skip RocksDB: its files of 64 MiB are too large for an incremental compaction on this small disk.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        // As with the default options, the reserve has the size of 24 table files of fjall.
+        // Reserve as much disk space as 24 SSTables of fjall take, which is the ratio of the default options.
         let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
         fill(&*store, deleted.start..live.end);
-        // This leaves no overdue compactions and no replaced files, so only deleted data can free space later.
+        // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.
         compact(&*store);
         let (full, free) = (du(&directory), store.stats().disk.unwrap().free_bytes);
         std::fs::write(disk.path.join("ballast"), vec![1; free as usize - (5 << 20)]).unwrap();

@@ -159,8 +159,7 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
                 ShadowState::Filling => wrote_while_filling += 1,
                 state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
             }
-            // Let the shadow engine apply its queued writes, so that the queue does not overflow on a busy test
-            // machine.
+            // Let the shadow (mirror) engine catch up, so that its write queue does not overflow on a busy machine.
             while stats(&*store).lag > 300 {
                 sleep(Duration::from_millis(1));
             }

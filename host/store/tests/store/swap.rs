@@ -182,7 +182,8 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // Simulate lost synced writes: give an old copy of the store the file that records a later fsync.
+        // Simulate lost synced writes: copy the file with the last synced write position into an older copy of the
+        // store.
         let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
