@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 
 /// The deadlines that clients choose from. `None` selects the node's default.
 const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
-/// The request deadlines in runs that test tombstone GC. The deadlines are short, because epochs are short in these
-/// runs and an unfinished write delays GC.
+/// The request deadlines in runs that test tombstone GC. The deadlines are short, because GC runs often there and must
+/// wait for unfinished writes.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
 
 /// A request that waits for its reply.
@@ -45,7 +45,7 @@ pub struct PendingRequest {
     pub events: Vec<usize>,
     /// Whether the receiving node can deduplicate a retry of this request, according to that node's cluster state.
     pub coordinates: bool,
-    /// The cluster's epoch when the client first sent the request.
+    /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
 }
 
@@ -115,7 +115,8 @@ impl Clients {
     pub fn pause(&mut self, sim: &SimState) -> u64 {
         let plan = &sim.plan;
         if plan.rests {
-            // Clients work for three epochs. The pause after that ends at about the time when their deletes are purged.
+            // Clients alternate between work and a pause. The pause ends at about the time when tombstone GC purges the
+            // clients' deletes.
             let (cycle_us, work_us) = (13 * plan.epoch_us, 3 * plan.epoch_us);
             let rest_us = Some(sim.now_us % cycle_us).filter(|at| *at > work_us).map_or(0, |at| cycle_us - at);
             return rest_us + self.rng.between(100, 8 * plan.think_us);
@@ -155,7 +156,8 @@ impl Clients {
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            // A much later retry may bring back a version that another client has deleted since, as a new write would.
+            // Check that the retry is prompt. A late retry acts like a new write, so it could bring back a value that
+            // another client has deleted.
             let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
             alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
@@ -173,7 +175,8 @@ impl Clients {
         let Generated { operation, context, observed } =
             endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // In runs that test late hints, send deletes through node 1, which lags up to one epoch behind the other nodes.
+        // In runs that test late hints, send deletes through node 1, which receives cluster metadata later than the
+        // other nodes.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -382,9 +385,11 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
 
 /// Whether `machine` would recognize a retry of `request` as a duplicate.
 ///
-/// For a put or delete, the machine must own the key. Only the coordinating owner knows the request id, and a non-owner
-/// may forward the retry to another owner. Returns false for batches: a restarted owner would write the acknowledged
-/// items again.
+/// For a put or delete, the machine must own the key. Only the owner that coordinated the write knows the request id,
+/// and a non-owner may forward the retry to another owner.
+///
+/// Returns false for batches. If an owner has restarted, a retry would write that owner's acknowledged items a second
+/// time.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {

@@ -1,7 +1,7 @@
-//! Makes data end in some runs: clients give values a lifetime, and delete values of data types.
+//! In some simulation runs, clients give values a time to live (TTL) and delete CRDT values.
 //!
-//! Half of these runs are tuned for purging. Their epochs are short, and their keys are idle for long enough to be
-//! purged between two requests.
+//! Half of these runs favour tombstone GC: GC runs often, and keys stay idle long enough to be purged between two
+//! requests.
 
 use crate::fault::{Fault, FaultSet};
 use crate::history::{Action, Event, Observed, TimeUs};
@@ -15,9 +15,9 @@ use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
-/// Share of runs in which data ends.
+/// Share of simulation runs in which values may expire and clients delete CRDT values.
 const ENDINGS_PERCENT: u64 = 24;
-/// The faults that a run keeps when it is tuned for purging. The others would rarely let tombstone GC advance.
+/// The faults allowed in runs that favour tombstone GC. Any other fault would block GC most of the time.
 const PURGING_FAULTS: [Fault; 14] = [
     Fault::Late,
     Fault::Break,
@@ -36,7 +36,7 @@ const PURGING_FAULTS: [Fault; 14] = [
 ];
 
 impl Plan {
-    /// Enables lifetimes and deletes of data types in some runs.
+    /// Enables expiring values and deletes of CRDT values in some simulation runs.
     pub(crate) fn endings(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::ENDINGS);
         if self.delete_once || self.neighbour || self.workload.is_joined() || !rng.chance(ENDINGS_PERCENT) {
@@ -45,7 +45,8 @@ impl Plan {
         self.deletes_types = self.workload.is_typed();
         self.ttl_ms = rng.pick(&[0, 300, 1_500]);
         if self.ttl_ms > 0 {
-            // A watcher is not told when a value expires, so its copy could not be compared with a scan.
+            // Disable watches, because they do not report expiry. A watching client would keep expired values that a
+            // scan no longer returns.
             self.watched = false;
         }
         if self.workload != Workload::Tombstones && rng.chance(50) {
@@ -102,7 +103,8 @@ impl ClockErrors {
     }
 }
 
-/// When a written value expires, on the simulator's global clock. The nodes disagree about that, as their clocks do.
+/// The range of times in which a written value expires, on the simulator's global clock. Each node uses its own clock,
+/// so the value expires at a different time on each node.
 #[derive(Clone, Copy, Debug)]
 pub struct Expiry {
     /// Before this time, the value is alive for all nodes.

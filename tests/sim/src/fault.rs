@@ -67,7 +67,7 @@ faults! {
     Resolver, "resolver";
     /// Nodes join, leave, are declared dead, are replaced, or change their weight or zone.
     Members, "members";
-    /// The epoch log has no majority for a while, so proposals wait.
+    /// The Raft log of cluster metadata has no majority for a while, so proposals wait.
     LogStall, "log-stall";
     /// A machine is off for days. The simulator skips these days on all clocks.
     Away, "away";

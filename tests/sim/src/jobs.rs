@@ -29,7 +29,6 @@ impl World {
             Job::Scrub(job) => self.scrub(id, job),
             Job::Move(job) => self.moves_soon(id, job),
             Job::Gc(job) => self.gc_job(id, job),
-            // All other disk jobs have no injected bug or special delay, so they run unchanged.
             job => {
                 let done = job.run(self.machine(id).ports());
                 self.end_job(id, done);
@@ -169,8 +168,8 @@ impl World {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // With the injected bug `RidEarly`, a node reports a moved partition as deleted while still storing it.
-            // Delay the real deletion longer in that case, so that the invariants can detect the false report.
+            // The injected bug `RidEarly` makes a node report too early that it has deleted a partition. With that bug,
+            // delay the deletion longer, so that the invariants have time to detect the false report.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));
@@ -178,8 +177,8 @@ impl World {
         self.moves(id, job);
     }
 
-    /// Runs a disk job for the move of a partition without delay. Simulated commits are atomic, so the job never
-    /// overlaps a commit.
+    /// Immediately runs a disk job that is part of moving a partition between nodes. Simulated commits are atomic, so
+    /// the job never overlaps a commit.
     pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
         let keeps = self.sim.plan.mutation == Some(Mutation::NothingDropped);
         let outcome = match job.work {

@@ -1,8 +1,8 @@
 //! Deterministic simulation testing: runs a cluster of real nodes (`mks-logic`) on one thread, from one seed.
 //!
-//! The network, disks, clocks, plugins and the epoch log are simulated. The seed selects the cluster, the faults and
-//! the workload. The simulator uses no real clock, thread, socket or disk, and leaves all decisions about data to the
-//! nodes.
+//! The network, disks, clocks, plugins and the Raft log of cluster metadata are simulated. The seed selects the
+//! cluster, the faults and the workload. The simulator uses no real clock, thread, socket or disk, and leaves all
+//! decisions about data to the nodes.
 //!
 //! A run has three phases: load under faults (safety), recovery, and a bounded time in which all requests must succeed
 //! (liveness).

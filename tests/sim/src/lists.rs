@@ -71,7 +71,7 @@ pub(crate) fn generate(rng: &mut Rng, key: &Key) -> Option<Listing> {
     Some(Listing { span, show: Show::Values, limit, scans })
 }
 
-/// Returns one read action for each key in the requested range.
+/// Expands a range read or scan into one read for each test key in its range, for the operation history.
 pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Action)> {
     let within = |(_, key): &(usize, &Key)| listing.span.contains(&key.engine_key(PARTITION_BITS));
     keys.iter().enumerate().filter(within).map(|(at, _)| (at, Action::Read(Vec::new()))).collect()

@@ -236,8 +236,8 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // Ignore a node's proposal to join if the node has restarted since making the proposal. This applies only once
-        // the Raft log has stalled, or the simulator has skipped time.
+        // Drop a stale join proposal, which the node made before its last restart. The simulator drops such proposals
+        // only after the Raft log has stalled or time was skipped.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -313,8 +313,8 @@ impl World {
         }
     }
 
-    /// Delivers the latest cluster state to a simulated node. Restarts the node if the cluster has fenced it, and stops
-    /// the node permanently if it was removed.
+    /// Delivers the latest cluster state to a simulated node. Restarts the node if the cluster has locked out (fenced)
+    /// its process. Stops the node permanently if the node was removed from the cluster.
     pub(crate) fn publish_state(&mut self, id: NodeId) {
         self.update_rights(id);
         self.check(|invariant, sim| invariant.applied(sim, id));

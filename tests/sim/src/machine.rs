@@ -32,7 +32,7 @@ pub struct Machine {
     pub boot_id: u128,
     /// The highest cluster feature level that the software release on this node supports.
     pub level: u32,
-    /// The users and rights that the process enforces.
+    /// The users and access rights that this node enforces.
     pub enforced: Access,
     pub disk: Disk,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
@@ -57,7 +57,8 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
-    /// The epoch up to which the injected bug [`Mutation::PurgeEarly`] has purged tombstones.
+    /// The injected bug [`Mutation::PurgeEarly`] has purged the tombstones that were written up to this epoch (cluster
+    /// configuration number).
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,

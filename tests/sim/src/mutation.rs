@@ -44,14 +44,14 @@ mutations! {
     RefusalAsAck, "refusal-as-ack";
     /// Bug: replicas treat client writes like repairs, so they never refuse a stale timestamp.
     NoFreshMark, "no-fresh-mark";
-    /// Bug: the coordinator does not mark a write's timestamp as final after a majority of replicas has stored the
-    /// write. A replica can then refuse the write as stale, and the coordinator retries with a new timestamp.
+    /// Bug: a write's timestamp can still change after a majority of replicas has stored the write. If another replica
+    /// refuses the write as stale, the coordinator retries with a new timestamp.
     OrderForgotten, "order-forgotten";
     /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
     /// Bug: the coordinator counts one replica's acknowledgement twice.
     AckTwice, "ack-twice";
-    /// Bug: replicas accept writes from any epoch, however old.
+    /// Bug: replicas accept a write however old the cluster configuration (epoch) under which it began.
     AnyEpoch, "any-epoch";
     /// Bug: reads use a quorum that is too small by one.
     ReadQuorumShort, "read-quorum-short";
@@ -65,7 +65,7 @@ mutations! {
     WrongWinner, "wrong-winner";
     /// Bug: one node skips entries of the cluster's metadata log.
     LogGap, "log-gap";
-    /// Bug: one node computes a different ring than the other nodes in the same epoch.
+    /// Bug: one node computes a different ring than the other nodes from the same cluster configuration.
     ForkedTable, "forked-table";
     /// Bug: a node sends each reply twice.
     ReplyTwice, "reply-twice";
@@ -123,7 +123,7 @@ mutations! {
     NameFreedEarly, "name-freed-early";
     /// Bug: a replica purges tombstones before all replicas have confirmed that they hold the same data.
     PurgeEarly, "purge-early";
-    /// Bug: a node reports to tombstone GC that it has no hints left from an epoch, although it still stores some.
+    /// Bug: a node reports to tombstone GC that it has delivered all its old hints, although it still stores some.
     DrainedWithHints, "drained-with-hints";
     /// Bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing the
     /// data.
@@ -132,7 +132,8 @@ mutations! {
     ClosedTaken, "closed-taken";
     /// Bug: a node reports that it has deleted the partitions that moved to other nodes, although it still stores them.
     RidEarly, "rid-early";
-    /// Bug: tombstone GC selects tombstones to purge by their epoch alone, and ignores their timestamps.
+    /// Bug: tombstone GC ignores timestamps when it selects tombstones to purge. GC checks only the epoch (cluster
+    /// configuration number) in which each tombstone was written.
     EpochAlone, "epoch-alone";
     /// Bug: a replica purges values that have expired by its own clock, instead of by the time that all members agreed on.
     ExpiryByOwnClock, "expiry-by-own-clock";
@@ -140,7 +141,8 @@ mutations! {
     ExpiredKept, "expired-kept";
     /// Bug: a node forgets the version ids (dots) of purged records, and allocates them again.
     PurgedDotsForgotten, "purged-dots-forgotten";
-    /// Bug: the delete of a CRDT supersedes only the states that it has read, so a concurrent operation undoes it.
+    /// Bug: deleting a CRDT supersedes only the states that the coordinator has read. A concurrent operation can
+    /// therefore bring the deleted data back.
     CutoffLost, "cutoff-lost";
     /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
     CopiesAtOnce, "copies-at-once";
@@ -170,9 +172,10 @@ mutations! {
     ScanOldOwner, "scan-old-owner";
     /// Bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// Bug: a resumed watch starts at a later epoch than it should, so the client misses changes.
+    /// Bug: a watch resumes from a later position than it should, so the client misses changes.
     SinceEarly, "since-early";
-    /// Bug: a watching client is not told to reload its keys after tombstones that it has not seen were purged.
+    /// Bug: when GC purges tombstones that a watching client has not received, the node does not make the client reload
+    /// its keys.
     PurgedUnseen, "purged-unseen";
     /// Bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
     TokenAhead, "token-ahead";

@@ -231,8 +231,8 @@ impl World {
                 (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
-                // Injected bug: during a move, an old replica's acknowledgement also counts for a new replica, and vice
-                // versa.
+                // Injected bug: while a partition moves between nodes, an old replica's acknowledgement also counts for
+                // a new replica, and vice versa.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -260,7 +260,8 @@ impl World {
                     let is_behind = range.epoch > epoch;
                     (range.epoch, *ring_digest) = (epoch, state.ring_digest());
                     if is_behind && self.sim.phase == Phase::Safety {
-                        // Delay the receiver's metadata log, so that the receiver stays in its old epoch for a while.
+                        // Delay the receiver's metadata log, so that the receiver keeps its outdated cluster state for
+                        // a while.
                         self.machine(to).log_lag_until = self.sim.now_us + self.sim.plan.lasting_us;
                     }
                 }

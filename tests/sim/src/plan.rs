@@ -18,7 +18,7 @@ pub const DEADLINE_MS: u64 = 1_000;
 
 /// Share of runs that target tombstone GC.
 const GC_PERCENT: u64 = 8;
-/// Share of the tombstone GC runs in which hints are delivered many epochs late.
+/// Share of the tombstone GC runs in which hints are delivered very late.
 const LATE_HINTS_PERCENT: u64 = 20;
 /// Share of runs in which the replication factor changes.
 const COPIES_PERCENT: u64 = 15;
@@ -71,7 +71,8 @@ pub struct Plan {
     /// The maximum duration of a fault.
     pub lasting_us: u64,
     pub workload: Workload,
-    /// Whether the run tests late hints: each key is written and deleted about once, and all deletes go through node 1.
+    /// Whether each key is written and deleted about once, with all deletes sent through node 1. Set in runs that test
+    /// the late delivery of hints.
     pub delete_once: bool,
     /// Whether half of the keys are in a second keyspace, which has its own replication factor. The keys of both
     /// keyspaces fall into the same partitions.
@@ -98,7 +99,7 @@ pub struct Plan {
     pub delay_us: u64,
     /// The maximum delay with which the cluster's metadata log commits or delivers an entry.
     pub lag_us: u64,
-    /// The approximate duration of an epoch.
+    /// The approximate interval at which the cluster's epoch (configuration number) advances.
     pub epoch_us: u64,
     /// How far node 1 may lag behind the other nodes in receiving the cluster's metadata log.
     pub behind_us: u64,
@@ -256,8 +257,10 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes the cluster's epoch advance while clients send requests, so that tombstone GC runs under faults. An epoch
-    /// lasts at least twice the delay of the metadata log. Some runs also switch a node off for days.
+    /// Makes the cluster's epoch (configuration number) advance periodically under load. Tombstone GC progresses only
+    /// with new epochs, so this exposes GC to faults. An epoch lasts at least twice the delay of the metadata log.
+    ///
+    /// Some runs also switch a node off for days.
     fn epochs(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::EPOCHS);
         self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -267,9 +270,8 @@ impl Plan {
         self
     }
 
-    /// Turns some simulation runs into tests of tombstone GC. Epochs are short, and non-owners coordinate writes.
-    /// Deleted keys stay unused long enough to be purged. Faults are few but last several epochs, so messages often
-    /// arrive late.
+    /// Turns some simulation runs into tests of tombstone GC. GC runs often, and non-owners coordinate writes. Deleted
+    /// keys stay unused long enough to be purged. Faults are few but long, so messages often arrive late.
     fn tombstone_gc(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::TOMBSTONE_GC);
         if !rng.chance(GC_PERCENT) {
@@ -300,7 +302,7 @@ impl Plan {
         self.load_us = 8_000 * MS;
         self.delay_us = rng.pick(&[1, 3]) * MS;
         self.epoch_us = rng.between(60, 160) * MS;
-        // In about half of the tombstone GC runs, node 1 is often one epoch behind the other nodes.
+        // In about half of the tombstone GC runs, node 1 receives cluster metadata later than the other nodes.
         self.behind_us = rng.pick(&[0, self.epoch_us]);
         self.lag_us = rng.pick(&[MS, self.epoch_us / 8, self.epoch_us / 4]);
         self.every_us = rng.between(500, 1_500) * MS;
@@ -311,9 +313,9 @@ impl Plan {
         self.late_hints()
     }
 
-    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a few epochs, and the
-    /// hints for that node arrive many epochs later. Meanwhile, each key is deleted once, through a coordinator that
-    /// lags one epoch behind the other nodes.
+    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a while, and its hints are
+    /// delivered long after it reconnects. Meanwhile, each key is deleted once, through a coordinator with outdated
+    /// cluster metadata.
     fn late_hints(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -420,7 +422,7 @@ impl Plan {
         self.faults.has(Fault::Members) || self.faults.has(Fault::Copies)
     }
 
-    /// Returns the plan with fewer nodes, requests or faults.
+    /// Returns this run's parameters with fewer nodes, requests or faults.
     #[must_use]
     pub fn reduce(mut self, reduction: &Reduction) -> Self {
         self.nodes = self.nodes.min(reduction.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));

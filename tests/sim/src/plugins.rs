@@ -130,13 +130,12 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Returns whether `data_type` is the shadow (trial) plugin.
+    /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin for comparison.
     ///
     /// # Errors
-    /// If the node's injected plugin fault makes a CRDT call fail:
-    /// - `Trap` and `Budget` make the calls of every plugin fail.
-    /// - `Wrong` makes no call fail.
-    /// - In all other states, only the calls of the shadow plugin fail.
+    /// If the simulated CRDT call must fail:
+    /// - The faults `Trap` and `Budget` make the calls of every plugin fail.
+    /// - The shadow plugin's calls always fail, except under the fault `Wrong`.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

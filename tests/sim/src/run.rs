@@ -147,12 +147,13 @@ fn liveness(world: &mut World) {
             if world.violation.is_some() {
                 return;
             }
-            // Let background repair finish first, because it can fill the very short disk queues of some runs.
+            // Before the next request, give background repair time to finish. Some runs have very short disk queues,
+            // which repair can fill.
             world.advance(20 * MS);
             let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
             world.send_and_wait(node, (Request::new(workload.read(key.clone())), Vec::new()));
             world.advance(20 * MS);
-            // In a causal keyspace, send the put with the causal context that the read above returned.
+            // In a causal keyspace, the put must carry the causal context of the latest read of the key.
             let Known { context, observed } = world.clients.known(i);
             let put = Request { context, ..Request::new(workload.write(key.clone(), value)) };
             let observed = if workload.is_typed() { Vec::new() } else { vec![observed] };
@@ -178,12 +179,11 @@ fn liveness(world: &mut World) {
     }
 }
 
-/// The time limit for tombstone GC to purge the tombstones of an epoch. The time counts from the start of the second
-/// epoch after that one.
+/// How long the simulator waits at the end of a run for tombstone GC to purge the remaining tombstones.
 const GC_MS_MAX: u64 = 30_000;
 
-/// Waits for two more epochs. Then waits a bounded time for tombstone GC to cover all writes and purge their
-/// tombstones.
+/// Waits a bounded time for tombstone GC to cover all writes and purge their tombstones. The time limit starts after
+/// the cluster's epoch (configuration number) has advanced twice.
 fn await_gc(world: &mut World) {
     let goal = world.sim.log.state.epoch;
     while world.sim.log.state.epoch.0 < goal.0 + 2 && world.violation.is_none() {

@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The session guarantees that the read returns a version with at least this timestamp.
     pub promised: Hlc,
-    /// Whether tombstone GC may have purged the version that the session guarantees. True if every node's GC watermark
-    /// had reached the timestamp `promised` when the read began.
+    /// Whether tombstone GC may have purged the version that the session guarantees. True if, at the start of the read,
+    /// every node allowed purging up to that version's timestamp.
     pub below_watermark: bool,
 }
 

@@ -55,7 +55,8 @@ pub struct SimState {
     pub skipped_us: u64,
     /// The latest timestamp in any purged record, by index into `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// The goal of tombstone GC at the end of the run: GC must reach this epoch in every partition.
+    /// Before the run ends, tombstone GC must cover all writes up to this epoch (cluster configuration number), in
+    /// every partition.
     pub gc_goal: Option<Epoch>,
     pub clock_errors: ClockErrors,
     /// The time at which faults ended; `u64::MAX` until then.
@@ -65,7 +66,8 @@ pub struct SimState {
 }
 
 impl SimState {
-    /// The owners of a key in the latest state of the epoch log. During a move, these are the old and the new owners.
+    /// The owners of a key in the latest cluster state. While the key's partition moves between nodes, the result has
+    /// both the old and the new owners.
     #[must_use]
     pub fn owners(&self, key: &Key) -> Vec<NodeId> {
         let state = &self.log.state;
@@ -90,9 +92,9 @@ impl SimState {
         (!nodes.is_empty()).then(|| rng.pick(&nodes))
     }
 
-    /// Checks that all requested membership changes and all moves are complete on every node.
+    /// Checks that all requested membership changes and all partition moves are complete on every node.
     ///
-    /// Describes the pending membership change, or the node that has not finished its partition moves.
+    /// The error describes the pending membership change, or the node that has not finished its partition moves.
     pub fn check_stable(&self) -> Result<(), String> {
         let state = &self.log.state;
         if state.change.is_some() || state.has_pending_requests() || !state.wanted.is_empty() {

@@ -1,4 +1,5 @@
-//! Drives tombstone GC: advances epochs, skips time, runs GC jobs, and injects the deliberate bugs of GC.
+//! Drives tombstone GC in the simulation. Advances the epoch (cluster configuration number), skips time, runs GC jobs,
+//! and injects deliberate GC bugs.
 
 use crate::log::{KEYSPACE, PARTITION_BITS};
 use crate::mutation::Mutation;
@@ -18,12 +19,11 @@ use mks_logic::protocol::message::Message;
 use mks_logic::replica::purge;
 use std::cmp::Reverse;
 
-/// The duration of an epoch after the faults have ended.
+/// After the faults have ended, the cluster's epoch (configuration number) advances at this interval.
 const CALM_EPOCH_US: u64 = 1_000 * MS;
 
 impl SimState {
-    /// Describes what tombstone GC must still do to purge all tombstones up to the epoch `gc_goal`. Returns `None` if
-    /// no work remains.
+    /// Describes the work that tombstone GC has left before the run can end. Returns `None` if no work remains.
     #[must_use]
     pub fn pending_gc(&self) -> Option<String> {
         let (state, goal) = (&self.log.state, self.gc_goal?);
@@ -50,8 +50,8 @@ impl SimState {
 }
 
 impl World {
-    /// Advances the epoch, and schedules the next advance. Does nothing in the last phase of a run, in which the
-    /// simulator only waits for tombstone GC to catch up.
+    /// Advances the cluster's epoch (configuration number), and schedules the next advance. Does nothing in the last
+    /// phase of a run, in which the simulator only waits for tombstone GC to catch up.
     pub(crate) fn epoch(&mut self) {
         if self.sim.gc_goal.is_some() {
             return;
@@ -98,8 +98,8 @@ impl World {
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
     }
 
-    /// For [`Mutation::PurgeEarly`]: purges the tombstones of an epoch as soon as the epoch accepts no more writes,
-    /// without waiting for the replicas to agree.
+    /// Injects the bug [`Mutation::PurgeEarly`]: purges tombstones as soon as older writes are no longer accepted. A
+    /// correct node also waits until all replicas hold the same data.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
         let applies = self.sim.plan.mutation == Some(Mutation::PurgeEarly) && self.sim.plan.last_write_wins();
@@ -124,12 +124,14 @@ impl World {
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
             _ => {}
         }
-        // Let the purge report its dots to a temporary allocator, so that the node's own allocator misses them.
+        // Injected bug: the node forgets the version ids (dots) of purged records. To simulate this, replace the node's
+        // dot allocator with a throwaway allocator during the purge.
         let own_dots = (mutation == Mutation::PurgedDotsForgotten).then(|| std::mem::take(&mut self.machine(id).dots));
         let is_wrong = purge.watermark != watermark;
         let outcome = self.gc_work(id, &GcWork::Purge(purge));
         own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
-        // The bug only affects which records are purged. So store the correct watermark as the progress of the purge.
+        // An injected bug made this purge use a wrong cutoff (watermark). Store the correct cutoff as the purge's
+        // progress, so that the bug affects only which records are purged.
         if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
         }

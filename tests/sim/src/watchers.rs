@@ -52,7 +52,7 @@ impl Plan {
 pub(crate) struct Watcher {
     rng: Rng,
     subscription: Subscription,
-    /// The polling progress of each watched partition.
+    /// For each watched partition, the state of the client's requests for changes.
     partitions: Vec<Progress>,
     last_ticket: Ticket,
     /// The position in each watched partition, according to the last resume token that reached the client.
@@ -64,7 +64,8 @@ pub(crate) struct Watcher {
 /// Tracks a watching client's polls for changes in one partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// The request number of the poll that is scheduled or in flight. Answers to other polls are ignored.
+    /// The number of the watching client's current request for changes, which is scheduled or in flight. Replies to
+    /// earlier requests are ignored.
     ticket: Option<Ticket>,
     sent_us: u64,
     /// When the watching client was last up to date: the send time of its latest poll that left no changes outstanding.
@@ -143,14 +144,15 @@ impl World {
         }
     }
 
-    /// Schedules a poll for each partition whose changes a watching client needs to read next.
+    /// Schedules a watching client's next requests for changes, one for each partition that is ready to be read.
     fn read_after(&mut self, number: usize, after_us: u64) {
         while let Some(index) = self.watchers[number].subscription.next_read() {
             self.poll_after((number, index), after_us);
         }
     }
 
-    /// Schedules a poll for changes in one watched partition. It replaces any earlier poll of that partition.
+    /// Schedules a request for the changes in one watched partition. The new request replaces the client's earlier
+    /// request for that partition.
     fn poll_after(&mut self, (number, index): (usize, usize), after_us: u64) -> Ticket {
         let watcher = &mut self.watchers[number];
         watcher.last_ticket.0 += WATCHERS as u64;
@@ -160,7 +162,7 @@ impl World {
         ticket
     }
 
-    /// Looks up a poll by its request number (ticket). Returns the indexes of the watching client and of the partition.
+    /// Returns the indexes of the watching client and the partition that the request number `ticket` belongs to.
     fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
         let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
         self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))
@@ -168,7 +170,7 @@ impl World {
 
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        // Schedule a retry of the poll at the request deadline, because a node that crashes never answers.
+        // Schedule a retry at the deadline of this request for changes, because a node that crashes never answers.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;

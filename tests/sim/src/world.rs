@@ -84,13 +84,14 @@ pub(crate) enum Event {
     Idle,
     /// The client with this index sends its next request.
     Client(usize),
-    /// A watching client polls for changes, unless a newer poll has replaced this one.
+    /// A watching client requests the changes in one partition. The event is ignored if the client has since scheduled
+    /// another request for that partition.
     Poll(Ticket),
     Start {
         node: NodeId,
     },
     Fault(Fault),
-    /// The periodic timer that advances the cluster's epoch fires.
+    /// The timer fires that periodically advances the cluster's epoch (configuration number).
     Epoch,
     /// All clocks skip this many microseconds, in which nothing happens.
     SkipTime(u64),
@@ -499,7 +500,8 @@ impl World {
         self.local(id, after, Local::Die);
     }
 
-    /// Proposes a node's entry to the epoch log. 10 % of these proposals are lost on the way to the leader.
+    /// Proposes a node's entry to the cluster's metadata log. 10 % of these proposals are lost on the way to the Raft
+    /// leader.
     fn propose_lossy(&mut self, entry: Entry) {
         if self.rng.chance(10) {
             return;

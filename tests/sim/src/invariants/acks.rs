@@ -40,8 +40,8 @@ impl Invariant for Acks {
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // A replica whose record the simulator corrupted may have lost the write, so count that replica as
-                // storing the write.
+                // Do not blame a replica for a record that the simulator corrupted: assume that the replica stored the
+                // write.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }

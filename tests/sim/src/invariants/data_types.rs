@@ -59,9 +59,9 @@ type Interval = (TimeUs, Option<TimeUs>);
 struct Updates {
     adds: BTreeMap<u64, Interval>,
     removes: BTreeMap<u64, Vec<Interval>>,
-    /// The deletes of the whole value.
+    /// The start and end time of each delete of the entire CRDT.
     deletes: Vec<Interval>,
-    /// The intervals in which the whole value may have expired.
+    /// The time intervals in which the entire CRDT may have expired.
     expiries: Vec<Interval>,
 }
 

@@ -18,10 +18,12 @@ use std::sync::Arc;
 pub(super) struct Epochs {
     /// The expected cluster state after each number of applied log entries.
     states: BTreeMap<usize, Arc<State>>,
-    /// The latest epoch of each node, by node id and boot id. A node may restart in an earlier epoch after a power cut.
+    /// The latest epoch (cluster configuration number) of each node's process. Each restart gets its own entry, because
+    /// a node may restart in an earlier epoch after a power cut.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch in which each write attempt began. An attempt is identified by its key, dot (version id) and
-    /// timestamp. The dot is not enough: all attempts of a write share one dot, and different keys can have equal dots.
+    /// The epoch (cluster configuration number) in which each write attempt began. An attempt is identified by its key,
+    /// dot (version id) and timestamp. The dot is not enough: all attempts of a write share one dot, and different keys
+    /// can have equal dots.
     began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 

@@ -16,7 +16,8 @@ impl Invariant for Expiry {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // In a data type, a later operation can extend the lifetime of all earlier operations.
+        // Skip CRDT keyspaces. A later operation on a CRDT can postpone the expiry of the data that earlier operations
+        // wrote.
         if sim.plan.workload.is_typed() {
             return Ok(());
         }

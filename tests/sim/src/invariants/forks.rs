@@ -1,4 +1,5 @@
-//! Checks that nodes in the same epoch have the same ring, so that no request is refused for a ring mismatch.
+//! Checks that nodes with the same cluster configuration compute the same ring. No request may be refused because two
+//! nodes disagree about the ring.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;

@@ -29,8 +29,8 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // Relax the check while the resolver plugin may be unavailable. Without the resolver, a read returns all
-        // siblings except tombstones.
+        // Check reads less strictly while the resolver plugin may be unavailable. Without the resolver, a read returns
+        // all siblings except tombstones.
         let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
         let lenient_until = if lenient { sim.healed_us } else { 0 };
         for (at, key) in sim.keys.iter().enumerate() {
@@ -68,8 +68,8 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 /// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // Once a delete of the key has begun, an empty read is valid. If the resolver plugin may be failing, any read is
-    // then valid: values that were written after the delete remain as siblings of the tombstone.
+    // Once a delete of the key has begun, an empty read is valid. A non-empty read is valid too if the resolver plugin
+    // may be failing, because only the resolver discards values that were written after the delete.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

@@ -63,7 +63,7 @@ pub struct Replied<'a> {
 }
 
 impl<'a> Replied<'a> {
-    /// Wraps a reply for the invariant checks, and splits it into one reply per key.
+    /// Prepares a reply for the invariant checks, by splitting it into one reply per key.
     #[must_use]
     pub fn new(node: NodeId, pending: Option<&'a PendingRequest>, reply: &'a Reply, sim: &SimState) -> Self {
         let part = |(at, reply): (usize, Reply)| (at, sim.history.events[at].key, reply);
@@ -97,7 +97,7 @@ pub trait Invariant {
         Ok(())
     }
 
-    /// Called after a node has applied an entry of the epoch log, or has started from its stored state.
+    /// Called after a node has applied an entry of the cluster's metadata log, or has started from its stored state.
     fn applied(&mut self, _sim: &SimState, _node: NodeId) -> Verdict {
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
 //! - The timestamp of a record that a replica has fsynced never decreases.
 //!
-//! Sloppy writes that counted hints are exempt: they reached no quorum of owners, so only clocks order them.
+//! Writes that needed hints to reach W are exempt. They reached no quorum of owners, so only clocks order them.
 
 use super::{Invariant, Replied, Verdict};
 use crate::log::PARTITION_BITS;

@@ -25,19 +25,20 @@ pub(super) struct TombstoneGc {
     purged: BTreeMap<usize, Vec<Record>>,
 }
 
-/// Whether `record` holds a value that the purged record superseded, and nothing else hides that value.
+/// Whether `record` would resurrect a value that the purged record `purged` had superseded.
 fn brings_back(sim: &SimState, record: &Record, purged: &Record) -> bool {
     if sim.plan.workload.is_causal() {
         let is_superseded = |version: &Version| purged.superseded().covers(version.dot);
         return lineage::alive(record.versions(), 0).any(is_superseded);
     }
-    // A resolver failure can leave an old value beside the purged version. That is safe: GC purges them together.
+    // After a resolver failure, a replica may store an old value together with the version that superseded it. That is
+    // no resurrection, because GC purges both versions at once.
     let Some(last) = purged.last_write() else { return false };
     record.versions().iter().any(|version| version.written < last.written && !version.is_tombstone())
         && !record.versions().iter().any(|version| version.written == last.written)
 }
 
-/// Whether the partition's current GC watermark and purge horizon certainly allow purging this record.
+/// Whether `record` is deleted or expired, and old enough that tombstone GC is certainly allowed to purge it.
 fn is_purgeable(sim: &SimState, key: &Key, record: &Record) -> bool {
     let state = &sim.log.state;
     let watermark = state.watermark(key.place(PARTITION_BITS).partition);
@@ -82,7 +83,8 @@ impl Invariant for TombstoneGc {
 
     fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
         let (key, mut members) = (&sim.keys[at], sim.machines.iter().filter(|m| sim.log.state.has_living(m.id)));
-        // A node that joined later may not have had a say in the purge horizon.
+        // Use only the clocks of the initial members. The cluster may have agreed on which values have expired before a
+        // newer member joined.
         let founders = members.clone().filter(|machine| machine.id.0 <= sim.plan.nodes);
         let wall_ms =
             founders.map(|machine| self.walls.get(&machine.id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);

@@ -25,8 +25,8 @@ impl Invariant for Visibility {
         if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // Relax the check while the resolver plugin may fail. Without the resolver, a read returns all siblings except
-        // tombstones.
+        // Check reads less strictly while the resolver plugin may fail. Without the resolver, a read returns all
+        // siblings except tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
         match violations(&sim.history.events, &sim.expiries(), lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
@@ -56,7 +56,7 @@ impl Writes {
             match event.action {
                 Action::Write(Some(value)) => {
                     writes.values.insert(value, (event.began, event.ended));
-                    // Once a value may have expired, its write also explains an absent key.
+                    // Treat the expiry of a value as a delete, so that a later read may return "not found".
                     let as_delete = |expiry: &Expiry| (expiry.earliest.max(event.began), event.ended);
                     writes.deletes.extend(expiries.get(&value).map(as_delete));
                 }

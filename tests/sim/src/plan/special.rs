@@ -1,4 +1,4 @@
-//! Plans with a fixed purpose, which random seeds never produce.
+//! Hand-written parameters for special simulation runs, which random seeds never produce.
 
 use super::{DEADLINE_MS, MS, Plan, part, usual_limits};
 use crate::fault::{Fault, FaultSet};
@@ -65,8 +65,8 @@ impl Plan {
             durability: Durability::Sync,
             weak_percent: 0,
             sloppy_percent: 0,
-            // Always crash nodes in this plan, because a crashed coordinator loses the hints that it has not stored
-            // yet.
+            // Always enable node crashes, to test the loss of hints. A crashed coordinator loses the hints that it has
+            // not stored yet.
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,
