@@ -77,8 +77,9 @@ pub mod exports {
                 /// `i` ends at offset `ends[i]`. Each starts where the previous row ends.
                 #[derive(Clone)]
                 pub struct Rows {
-                    /// A name for each value in the batch, which is unique in the store. It consists of the table, the key and, if
-                    /// the host split a long value, the number of the piece. `pack` and `unpack` receive the same name for a value.
+                    /// The name of each value in the batch. A name is unique in the store. It consists of the table, the key and,
+                    /// if the host split a long value, the number of the piece. `pack` and `unpack` receive the same name for a
+                    /// value.
                     ///
                     /// `names` and `name-ends` are empty unless the adapter requested `keys-and-values`.
                     pub names: _rt::Vec<u8>,

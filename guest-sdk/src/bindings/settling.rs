@@ -153,7 +153,8 @@ pub mod my_key_store {
 pub mod exports {
     pub mod my_key_store {
         pub mod resolver {
-            /// Resolves conflicts from their values. A `value-resolver` exports this interface in addition to `resolve`.
+            /// Resolves conflicts by reading the values of the conflicting versions. A `value-resolver` plugin exports this
+            /// interface in addition to `resolve`.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod settle {
                 #[used]

@@ -47,9 +47,9 @@ pub mod exports {
         pub mod storage_adapter {
             /// Selects and configures one of a node's native storage engines.
             ///
-            /// `open` turns the operator's options into a plan. The plan names the engine, its tuning, and the data that passes
-            /// through the adapter. If no data does, reads and writes go directly to the engine, with no overhead. An adapter that
-            /// transforms values also exports the `values` interface.
+            /// `open` turns the operator's options into a plan. The plan names the engine, the engine's tuning, and the data that
+            /// passes through the adapter. If the adapter requests no data, reads and writes go directly to the engine, with no
+            /// overhead. An adapter that transforms values also exports the `values` interface.
             #[allow(dead_code, async_fn_in_trait, unused_imports, clippy::all)]
             pub mod adapter {
                 #[used]
@@ -222,8 +222,8 @@ pub mod exports {
                 pub struct Plan {
                     /// The name of the engine: `fjall`, `rocksdb` or `memory`.
                     ///
-                    /// An adapter that only transforms values leaves the name empty. The next adapter in the node's list then
-                    /// selects the engine, and this plan's `tuning` is ignored.
+                    /// An adapter that only transforms values leaves the name empty. The node then ignores this adapter's `tuning`,
+                    /// and the next configured adapter selects the engine.
                     pub engine: _rt::String,
                     pub sees: Sees,
                     pub tuning: Tuning,
@@ -269,7 +269,8 @@ pub mod exports {
                     BadValue(BadValue),
                     /// The memory budget is too small. Holds the minimum budget in bytes.
                     BudgetTooSmall(u64),
-                    /// The adapter rejects its configuration for any other reason. Holds a message for the operator.
+                    /// The adapter rejects its configuration for a reason that has no dedicated error. Holds a message for the
+                    /// operator.
                     Other(_rt::String),
                 }
                 impl ::core::fmt::Debug for Refusal {

@@ -769,7 +769,7 @@ pub mod exports {
                     Full(_rt::String),
                     /// The files are corrupt: they do not contain the bytes that were written.
                     Damaged(_rt::String),
-                    /// The call to the storage engine failed for any other reason. The store is unchanged.
+                    /// The call to the storage engine failed for a reason that has no dedicated error. The store is unchanged.
                     Refused(_rt::String),
                     /// The failure left the engine's files in an unknown state. The host makes no further calls to this plugin
                     /// instance.
@@ -2075,8 +2075,8 @@ pub mod exports {
                         table: u8,
                         key: _rt::Vec<u8>,
                     ) -> Result<Option<_rt::Vec<u8>>, Failure>;
-                    /// Returns the next page of a view's entries from `start` (inclusive) to `end` (exclusive). If `end` is `none`, the
-                    /// range extends to the end of the table.
+                    /// Returns the next page of entries in the snapshot `view`, from `start` (inclusive) to `end` (exclusive). If `end`
+                    /// is `none`, the range extends to the end of the table.
                     ///
                     /// The page holds the entries that fit in `bytes`, plus at most one more. It must hold at least one entry unless
                     /// the range is empty.
