@@ -135,7 +135,7 @@ mutations! {
     /// Bug: tombstone GC ignores timestamps when it selects tombstones to purge. GC checks only the epoch (cluster
     /// configuration number) in which each tombstone was written.
     EpochAlone, "epoch-alone";
-    /// Bug: a replica purges values that have expired by its own clock, instead of by the time that all members agreed on.
+    /// Bug: a replica purges values that have expired by its own clock, not by the time that all members agreed on.
     ExpiryByOwnClock, "expiry-by-own-clock";
     /// Bug: expired values are never purged.
     ExpiredKept, "expired-kept";

@@ -2,8 +2,8 @@
 //!
 //! A state contains all earlier operations on its key. So superseding a state is not enough to delete it: a concurrent
 //! operation would bring the whole old value back. Instead, each state records when its value was *born*, and a delete
-//! sets a *cutoff*. A state that was born before the cutoff is dead, whenever it arrives. Every later version of the key
-//! inherits the cutoff.
+//! sets a *cutoff*. A state that was born before the cutoff is dead, whenever it arrives. Every later version of the
+//! key inherits the cutoff.
 //!
 //! Sibling states expire together, because together they are one value.
 

@@ -158,7 +158,7 @@ pub(crate) struct TombstoneGc {
     /// The earliest time for tombstone GC's next Raft proposal.
     propose_at: MonoUs,
     removed: u64,
-    /// The earliest time for the next scan that removes old deduplication receipts. `None` before the first cluster state.
+    /// When the next scan for old deduplication receipts is due. `None` until this node has a cluster state.
     receipts_at: Option<MonoUs>,
 }
 
