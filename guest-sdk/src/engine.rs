@@ -268,7 +268,7 @@ pub trait StorageEngine: Sized + 'static {
     /// in the files when this function returns. The node syncs the files.
     ///
     /// # Errors
-    /// If the batch cannot be written. No change may have been applied, unless the error is [`Failure::Broken`].
+    /// If the batch cannot be written. The store must then be unchanged, unless the error is [`Failure::Broken`].
     fn write(&mut self, batch: &Batch) -> Result<(), Failure>;
 
     /// Takes a snapshot (view) of all tables, which later writes must not affect. The SDK drops the snapshot when the

@@ -10,7 +10,8 @@ static INSTALL_HOOK: extern "C" fn() = install_hook;
 
 extern "C" fn install_hook() {
     panic::set_hook(Box::new(|info| {
-        // Leak the message so that the host can find it. The panic ends this plugin instance anyway.
+        // Leak the panic message, so that the host can find it in the plugin's memory. The leak is harmless, because
+        // the panic ends this plugin instance.
         core::mem::forget(format!("\u{1}mks-panic\u{2}{info}\u{3}"));
     }));
 }

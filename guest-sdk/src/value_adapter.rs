@@ -126,7 +126,8 @@ pub trait ValueAdapter {
     const OPTIONS: &'static [OptionDoc];
     /// Whether the host fills in [`Row::name`], which contains the value's table and key.
     const SEES_KEYS: bool;
-    /// Working memory that all values of one call share, such as lookup tables and buffers. Use `()` if none is needed.
+    /// Working memory, such as lookup tables and buffers, that is reused for all values in one batch from the host. Use
+    /// `()` if none is needed.
     type Scratch: Default;
 
     /// Validates the operator's options and secrets when the node starts.
@@ -200,8 +201,8 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Dummy storage engine settings. Every adapter must return such settings, but the node ignores those of a value
-/// adapter. The next adapter in the node's configuration selects the storage engine.
+/// Placeholder settings for the storage engine. The plugin interface requires them, but the node ignores them for a
+/// value adapter. The next adapter in the node's configuration selects the storage engine.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,
@@ -352,7 +353,7 @@ mod tests {
         }
     }
 
-    /// The test input for encoding one value: (name made of table and key, value, random bytes).
+    /// The test input for encoding one value: (name, value, random bytes). The name consists of the table and the key.
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {

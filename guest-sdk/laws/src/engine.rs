@@ -213,7 +213,7 @@ struct Harness<'a, E> {
     disk: Disk,
     /// `None` only while the engine is being reopened.
     engine: Option<E>,
-    /// The contents that the store may have after a crash: one copy for the last sync, and one for each later batch.
+    /// The valid contents of the store after a crash: as of the last sync, or as of any later write batch.
     states: Vec<Contents>,
     views: Vec<(u32, Contents)>,
 }

@@ -60,8 +60,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The batching check mixes the tested conflict with unrelated conflicts. Generate the unrelated conflicts from
-        // this test case's random seed too, so that one seed reproduces the whole case.
+        // One check passes the tested conflict to the resolver in a batch with unrelated conflicts. Those conflicts
+        // also derive from this test case's random seed, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -191,7 +191,7 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(())
     }
 
-    /// Checks that a conflict gets the same answer alone and at the end of a batch.
+    /// Checks that the resolver gives the same answer for a conflict alone, and as the last in a batch of conflicts.
     fn check_in_batch(&self, conflict: &[Version], others: &[Vec<Version>]) -> Result<(), Violation> {
         let alone = self.by_metadata(Life::Fresh, &[conflict])?;
         let mut batch: Vec<&[Version]> = others.iter().map(Vec::as_slice).collect();

@@ -49,8 +49,9 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// A login is valid only while this number is unchanged. Creating the user, or invalidating the user's logins, sets
-    /// the number to the current count of access control changes ([`Access::revision`]).
+    /// The version of the user's account. A login is valid only while the version is unchanged. Creating the user, or
+    /// invalidating the user's logins, sets the version to the current count of access control changes
+    /// ([`Access::revision`]).
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,

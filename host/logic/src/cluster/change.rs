@@ -84,7 +84,7 @@ pub struct Change {
 /// A former member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removed {
-    /// Id of the removed node's data directory, which can never rejoin the cluster.
+    /// Id of the removed node's data directory. No node can rejoin the cluster with that directory.
     pub directory: u128,
     /// The epoch in which the node was removed.
     pub epoch: Epoch,
@@ -494,9 +494,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // An old owner that has not confirmed the switch to the new owners may still serve reads. That holds
-                // even if the operator has since declared that owner dead. Stop waiting for such owners only if all of
-                // them are declared dead.
+                // An old owner may still serve reads until it confirms the switch to the new owners. So an unconfirmed
+                // owner counts even if the operator has since declared it dead. Exception: if all unconfirmed owners
+                // are declared dead, no confirmation can arrive, so trust the operator and stop waiting.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

@@ -36,8 +36,8 @@ pub struct Watermark {
 }
 
 impl Watermark {
-    /// Whether the GC watermark covers a tombstone with this epoch and timestamp. The watermark then also covers every
-    /// version that the tombstone deletes.
+    /// Whether a tombstone with this epoch and timestamp is at or below the GC watermark. If so, every version that the
+    /// tombstone deletes is also at or below the watermark.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -66,8 +66,8 @@ pub struct GcState {
 /// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Tombstone GC is waiting for these members. Each must report a newer epoch up to which it has no write or hint
-    /// pending.
+    /// Tombstone GC is waiting for these members to report that they have finished the writes and hints of another
+    /// epoch.
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
@@ -166,8 +166,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The living members that tombstone GC is waiting for. Each must report a newer epoch up to which it has no write
-    /// or hint pending.
+    /// The living members that hold up tombstone GC. Each has yet to report that it has finished the writes and hints
+    /// of the next epoch.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)

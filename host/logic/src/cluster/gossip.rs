@@ -31,8 +31,7 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// When a direct SWIM probe times out, other members probe the target indirectly. Their number is the gossip fanout
-/// plus this constant.
+/// Number of extra members, beyond the gossip fanout, that probe a node indirectly after a direct SWIM probe times out.
 ///
 /// Extra probers cost nothing while direct probes succeed. Under packet loss, each one makes a false suspicion five
 /// times rarer. That matters in large clusters, because every suspicion is gossiped to all members.
@@ -170,7 +169,8 @@ pub struct Membership {
     alive: BTreeSet<NodeId>,
     /// The members that seemed alive at the last call of [`Membership::take_changes`].
     reported: BTreeSet<NodeId>,
-    /// The apparently dead member that this node tried to contact last. The next round continues after that member.
+    /// The apparently dead member that this node tried to contact last. Such members are contacted in turn, so the next
+    /// attempt starts after this member.
     announced: NodeId,
     announce_us: u64,
     /// The threshold for detecting that this process was paused: a timer is overdue by more than this many

@@ -134,8 +134,8 @@ impl State {
     /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // Find the history event for the node's departure. That event is one epoch after the recorded epoch of the
-        // node's removal. For a dead node, the search may find the next event instead.
+        // Find the history event for the node's departure. The event's epoch is one higher than the epoch stored in
+        // `removed`. If the node was declared dead, the search may find the following event instead.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is

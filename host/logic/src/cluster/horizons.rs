@@ -31,12 +31,12 @@ pub struct Horizon {
     pub causal: Epoch,
 }
 
-/// What tombstone GC records when it closes an epoch, which happens once all members have finished the epoch's writes.
+/// What tombstone GC records about a closed epoch. An epoch is closed once all members have finished its writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Closing {
-    /// The cluster's current epoch at the time when tombstone GC closed the older epoch.
+    /// The epoch that the cluster was in when tombstone GC created this record.
     during: Epoch,
-    /// The latest epoch whose writes had all finished when the cluster left the epoch that this record describes.
+    /// The latest epoch that was already closed (all its writes finished) when the epoch of this GC record ended.
     previous: Epoch,
     horizon: Horizon,
 }
@@ -45,7 +45,7 @@ struct Closing {
 /// readings, from which the next limits are computed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizons {
-    /// The first epoch that got purge limits (a [`Horizon`]), or zero if no epoch has yet.
+    /// The first epoch for which tombstone GC computed deletion limits (a [`Horizon`]). Zero if there is none yet.
     first: Epoch,
     /// The wall clock that each member last reported, in Unix milliseconds.
     walls: BTreeMap<NodeId, u64>,
@@ -53,15 +53,16 @@ pub struct Horizons {
 }
 
 impl State {
-    /// The limits up to which GC may delete expired values and causal tombstones, once it has reached the epoch
-    /// `closed`. `None` if GC finished that epoch before the cluster had the feature level [`PURGE_LEVEL`].
+    /// The limits up to which GC may delete expired values and causal tombstones. They apply once a partition's GC
+    /// watermark reaches the epoch `closed`. `None` if that epoch was closed before the cluster had the feature level
+    /// [`PURGE_LEVEL`].
     #[must_use]
     pub fn horizon(&self, closed: Epoch) -> Option<Horizon> {
         self.horizons.closings.get(&closed).map(|closing| closing.horizon)
     }
 
-    /// Whether purge limits (a [`Horizon`]) were computed for the epoch `closed`, even if they are no longer stored.
-    /// They are computed from the feature level [`PURGE_LEVEL`] on.
+    /// Whether tombstone GC ever computed deletion limits (a [`Horizon`]) for the epoch `closed`. The limits may have
+    /// been discarded since. GC computes such limits from the feature level [`PURGE_LEVEL`] on.
     #[must_use]
     pub fn had_horizon(&self, closed: Epoch) -> bool {
         self.horizons.first > Epoch(0) && closed >= self.horizons.first
@@ -78,10 +79,11 @@ impl State {
         self.horizons.walls.insert(node, wall_ms);
     }
 
-    /// Computes the purge limits ([`Horizon`]) for the epoch `closed`. An epoch is *closed* once all its writes have
-    /// finished.
+    /// Computes the deletion limits of tombstone GC ([`Horizon`]) for the epoch `closed`. An epoch is *closed* once all
+    /// its writes have finished.
     ///
-    /// The limit for causal keyspaces lags two closings behind, for this reason:
+    /// In causal keyspaces, closing an epoch `e` is not enough to delete its tombstones. GC waits two more rounds. Each
+    /// round closes the epoch in which the previous round ended. The reason:
     ///
     /// 1. A version from epoch `e` supersedes only writes that began before `e` was closed.
     /// 2. Such a write may run until its own starting epoch is closed.

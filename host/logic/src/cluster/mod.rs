@@ -169,8 +169,8 @@ pub enum Entry {
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// The random ids of the node's recent starts, read from its data directory. A missing id shows that the
-        /// directory is an old copy.
+        /// The random ids of the node's recent starts, read from its data directory. If they lack the start that the
+        /// cluster recorded last, the directory is an old copy.
         boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
@@ -287,8 +287,8 @@ pub enum Entry {
         plugin: ResolverHash,
         /// Name of the keyspace.
         keyspace: String,
-        /// `true` starts running the resolver on the keyspace's conflicts as a trial, without effect. `false` stops
-        /// that.
+        /// `true` starts a trial of the resolver, and `false` ends the trial. In a trial, the resolver runs on the
+        /// keyspace's conflicts, but its results are not applied.
         on: bool,
     },
     /// Begins the transition of keyspaces to their requested N, R and W ([`State::wanted`]). The leader proposes it.

@@ -137,11 +137,11 @@ pub enum PurgeRule {
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
-    /// GC may purge a record that has only tombstones, provided that this resolver prefers every later write to a
-    /// tombstone. See [`crate::replica::purge::yields_to_later_writes`].
+    /// GC may purge a record that has only tombstones, but only if the keyspace's resolver lets every later write win
+    /// against a tombstone. [`crate::replica::purge::yields_to_later_writes`] checks that condition.
     IfResolverYields(ResolverHash),
-    /// GC may purge nothing. If a resolver merges values on write, a tombstone may affect the result of any later
-    /// write.
+    /// GC may purge nothing, because the keyspace's plugin merges values. A tombstone may then affect the result of any
+    /// later write.
     Never,
 }
 

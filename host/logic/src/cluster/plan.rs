@@ -27,7 +27,7 @@ pub struct Plan {
     pub moves: Vec<Move>,
 }
 
-/// The number of partitions that one node owns before and after a change.
+/// The partition counts of one node, before and after a planned change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Load {
     pub node: NodeId,

@@ -69,7 +69,7 @@ impl State {
         all.next().is_none().then_some((*first.0, first.1))
     }
 
-    /// The living members that do not have the plugin yet, including members that joined after it became usable.
+    /// The living members that do not have the plugin yet. Includes members that joined after the plugin became usable.
     #[must_use]
     pub fn plugin_waits(&self, plugin: &Plugin) -> Vec<NodeId> {
         let members = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);

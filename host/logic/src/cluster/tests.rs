@@ -26,7 +26,7 @@ fn addresses(node: u64) -> Addresses {
     Addresses { client: at("7001"), peer: at("7002"), http: at("7003") }
 }
 
-/// The entry that admits `node` with the data directory id `100 + node`.
+/// Builds the log entry with which `node` joins or rejoins the cluster. Its data directory has the id `100 + node`.
 fn open(node: u64, boot_id: u128) -> Entry {
     Entry::Open {
         node: NodeId(node),
@@ -433,8 +433,8 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // If the cluster is ready to form or to change its ring, apply the log entry for that step instead of the
-            // random entry.
+            // The test applies randomly generated log entries. But if the cluster is ready to form or to change its
+            // ring, apply the log entry for that step instead.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");

@@ -22,7 +22,7 @@ const BYTES_MAX: usize = 256 << 10;
 /// One change to users, roles, tokens or other access control settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// The first change of a cluster that starts with users: adds the user [`ADMIN`], and enforces rights.
+    /// Sets up access control in a new cluster: adds the user [`ADMIN`], and starts enforcing rights.
     Initialize,
     /// Turns access control on or off, or selects trial mode, which records violations but refuses no request.
     Mode(Mode),
@@ -58,9 +58,9 @@ pub struct UserChange {
     pub remove_roles: BTreeSet<String>,
     /// Disables or enables the user. Disabling also invalidates the user's logins.
     pub disabled: Option<bool>,
-    /// The user's new limit on operations per second and node. Zero removes the limit.
+    /// The user's new rate limit on each node, in operations per second. Zero removes the limit.
     pub operations_per_second: Option<u64>,
-    /// The user's new limit on bytes per second and node. Zero removes the limit.
+    /// The user's new rate limit on each node, in bytes per second. Zero removes the limit.
     pub bytes_per_second: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Rights, and grants as operators write them: `read:orders`, `write:shop-*`, `observe`.
+//! Defines access rights, and the text form in which operators grant them: `read:orders`, `write:shop-*`, `observe`.
 
 use crate::cluster::names::check_name;
 use alloc::format;

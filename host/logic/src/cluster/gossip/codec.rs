@@ -77,7 +77,7 @@ impl Datagram {
         if data.is_empty() { Ok(Self { header, updates }) } else { Err(WireError::Trailing) }
     }
 
-    /// Replaces the contents of `out` with the datagram, encoded exactly as foca would encode it.
+    /// Replaces the contents of `out` with the datagram, encoded exactly as the SWIM library (foca) would encode it.
     pub(super) fn write(&self, out: &mut Vec<u8>) -> Result<(), WireError> {
         out.clear();
         write_header(&self.header, out)?;
@@ -93,7 +93,8 @@ impl Datagram {
 
 fn read_updates(data: &mut &[u8]) -> Result<Vec<Member<Identity>>, WireError> {
     let count = data.try_get_u16().map_err(|_| WireError::Truncated)?;
-    // Don't preallocate from the untrusted count, so that memory use is bounded by the datagram's size.
+    // The datagram's count of updates is untrusted, so don't preallocate from it. Memory use then stays bounded by the
+    // datagram's size.
     let mut updates = Vec::new();
     for _ in 0..count {
         updates.push(read_member(data)?);

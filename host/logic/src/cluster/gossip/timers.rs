@@ -60,8 +60,8 @@ impl Timers {
     /// Schedules a gossip timer for the time `at`. It replaces any pending timer of the same kind, which the SWIM
     /// library no longer needs.
     ///
-    /// Exception: if an identical timer is pending, the earlier deadline applies. Otherwise each failed probe would
-    /// postpone the time at which a suspected member is declared down.
+    /// Exception: if the pending timer also has the same contents, the earlier deadline applies. Otherwise each failed
+    /// probe would postpone the time at which a suspected member is declared down.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {

@@ -387,9 +387,9 @@ impl<'a> Rebalance<'a> {
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// One step of the search for the cheapest chain of partition moves, measured in data transfers. Tries each node as
-    /// the new owner of one partition copy (`slot`). A node is queued for a later step if this is the cheapest way to
-    /// reach it so far.
+    /// One step of the search for the chain of partition moves with the fewest data transfers. Tries each node as the
+    /// new owner of one partition copy (`slot`). Queues the node for a later step if the move gives the cheapest chain
+    /// to that node so far.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -428,7 +428,7 @@ impl<'a> Rebalance<'a> {
 
 /// A 0-1 breadth-first search for the cheapest chain of partition moves that ends at an underloaded node.
 struct Search {
-    /// For each node, the fewest data transfers of any chain of partition moves found so far that ends at the node.
+    /// For each node, the cost of the cheapest known chain of partition moves to that node, in data transfers.
     cost: Vec<u32>,
     /// For each node, the partition copy that the node would receive in the cheapest chain of moves found so far.
     taken: Vec<Option<u32>>,

@@ -35,9 +35,11 @@ pub(super) struct Layout {
 /// The minimum and maximum number of owners per zone, for one partition or a prefix of its owner list.
 #[derive(Debug)]
 pub(super) struct Spread {
-    /// The minimum number of owners in each zone. Above zero only if there are fewer zones than owners.
+    /// For each zone, the minimum number of a partition's owners in that zone. The minimum is 0 unless there are fewer
+    /// zones than owners.
     pub(super) low: Vec<u8>,
-    /// The maximum number of owners in each zone. One if there are at least as many zones as owners.
+    /// For each zone, the maximum number of a partition's owners in that zone. The maximum is 1 unless there are fewer
+    /// zones than owners.
     pub(super) high: Vec<u8>,
     /// The number of a partition's owners that remain to be placed once every zone has its minimum number.
     pub(super) extra: usize,

@@ -171,7 +171,8 @@ fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut alone = state.clone();
     apply(&mut state, &[Entry::Seen { change: change.id, node: NodeId(3) }]);
     assert_eq!(state.change, None);
-    // The ring change waits for node 3's confirmation. Declaring node 3 dead ends that wait too.
+    // The ring change waits for node 3 to confirm the switch to the new owners. If node 3 is declared dead instead, the
+    // change also ends.
     alone.members.get_mut(&NodeId(3)).unwrap().state = MemberState::Dead;
     apply(&mut alone, &[Entry::Seen { change: change.id, node: NodeId(4) }]);
     assert_eq!(alone.change, None);

@@ -200,7 +200,7 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // Once the cluster has begun to lower R, it can't cancel. Some partitions may already be read with the lower R.
+    // A running change that lowers R can't be cancelled, because some partitions may already be read with the lower R.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);

@@ -233,8 +233,8 @@ fn the_causal_horizon_is_two_closings_behind() {
         (state.epoch.0 - 2, close(&mut state, [0; 3]).unwrap().causal.0)
     };
     assert_eq!([1; 6].map(&mut next), [(19, 0), (20, 0), (21, 0), (22, 0), (23, 19), (24, 20)]);
-    // Advancing 100 epochs at once counts as one step for the purge bound of causal keyspaces. A write that began in
-    // any of those epochs may still be in progress.
+    // Skipping 100 epochs at once must not make GC's deletion limit for causal keyspaces jump ahead. A write that began
+    // in any of those epochs may still be in progress.
     assert_eq!([100, 1, 1, 2].map(&mut next), [(124, 22), (125, 22), (126, 24), (128, 124)]);
 }
 

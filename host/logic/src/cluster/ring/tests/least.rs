@@ -1,4 +1,5 @@
-//! A slow, exact reference for the minimal number of moves: min-cost flow by cancelling negative cycles.
+//! Computes the fewest replica moves that can rebalance a ring, as a slow but exact reference for tests. The method is
+//! min-cost flow by cancelling negative cycles.
 
 use super::{NodeId, PartitionId, Ring};
 use crate::cluster::ring::share::Layout;
