@@ -116,7 +116,7 @@ pub struct Repair {
     pub absent: bool,
     /// The versions that read repair sends to the owner. They are not new writes, so they keep their timestamps.
     pub versions: Vec<Version>,
-    /// The dots (ids) of the older versions that the repaired versions replace.
+    /// The dots (ids) of the older versions that the owner must delete when it applies this read repair.
     pub superseded: Context,
 }
 
@@ -276,8 +276,8 @@ impl ReadOp {
                 owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // Only a late answer reaches this arm. If an owner reports a newer epoch before the client has its reply,
-            // the coordinator restarts the read instead.
+            // This owner reported a newer epoch after the client got its reply, so treat the answer as a refusal.
+            // Before the reply, the coordinator would have restarted the read instead.
             ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.response = Response::Refused;
@@ -386,8 +386,8 @@ impl ReadOp {
         let merged = replica::merge(resolve, self.policy, self.records().cloned());
         let context = self.policy.causal.then(|| merged.context());
         let visible = |v: &Version| if self.includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        // Keep all versions in a CRDT keyspace. Tombstones and expired versions determine which CRDT states are still
-        // alive.
+        // Keep all versions in a CRDT keyspace. Tombstones and expired versions are needed to decide which CRDT states
+        // count as deleted.
         let versions = merged.into_versions().into_iter().filter(|v| self.policy.typed() || visible(v)).collect();
         Answer::Found { versions, context, latest: self.latest() }
     }

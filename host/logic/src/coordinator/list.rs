@@ -80,8 +80,8 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// Set while the range read waits for the keyspace's plugin. Holds the keys whose values the plugin must process,
-    /// and the key at which reading stopped.
+    /// The keys whose values await the keyspace's plugin, and the key at which the range read stopped. `None` unless
+    /// the range read is waiting for the plugin.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
@@ -174,8 +174,8 @@ impl ListOp {
         self
     }
 
-    /// Restricts the read to the keys that a watch needs. The first owner in the read's list is the source of the
-    /// watch's changes, so that owner's answer is required.
+    /// Restricts the read to the keys that a client's watch needs. The read then requires an answer from the first
+    /// owner in its list, because that owner supplies the watch's changes.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -256,8 +256,8 @@ impl ListOp {
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // Once one owner has answered, let the other owners return the maximum number of records. They may have
-            // many records in the same key range that the first owner lacks.
+            // The first owner's answer fixes the key range. Let the other owners return the maximum number of records,
+            // because the first owner may be missing many records in that range.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),

@@ -32,8 +32,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// If owners reject a write's final timestamp as stale, the coordinator resends the write unchanged. After this many
-/// resends, the coordinator chooses a new timestamp.
+/// Maximum number of times that the coordinator resends a write unchanged after owners reject its timestamp as stale.
+/// After that, the coordinator chooses a new timestamp.
 const MERGES_MAX: u8 = 8;
 
 /// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
@@ -57,7 +57,8 @@ pub struct ReplicaSet {
     pub owners: Vec<NodeId>,
     /// The old and the new owners, as bit sets of indices into `owners`. Both are zero if the partition does not move.
     pub owner_sets: [u16; 2],
-    /// The write quorum W: the number of acknowledgements needed from each owner set.
+    /// The write quorum W. The first number applies to the old owners of a moving partition, and the second to its new
+    /// owners. Without a move, only the first number applies.
     pub needed: [u8; 2],
     /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
     /// the old owners of a moving partition, and the second to its new owners.
@@ -117,17 +118,18 @@ pub struct WriteOp {
     pub version: Version,
     /// The dots of the versions that this write replaces.
     pub superseded: Context,
-    /// A data type operation that the coordinator's store has yet to apply. Until then, `version` has no value.
+    /// The CRDT operation that the coordinator must still apply to its local record. Until then, `version` has no
+    /// value.
     pub apply: Option<Apply>,
-    /// Identifies a data type operation and its attempt, so that a retry is not applied twice. Holds the operation's id
-    /// and the attempt's timestamp, which is zero for the first attempt. See `node::requests::dedup`.
+    /// The id of a CRDT operation and the timestamp of this attempt (zero for the first attempt). They keep a retried
+    /// operation from being applied twice. See `node::requests::dedup`.
     pub receipt: Option<(ReceiptId, Hlc)>,
-    /// Whether the client sent an operation of a data type, and so expects the data type's reply.
+    /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
     pub is_operation: bool,
     /// The coordinator's epoch when the request began. A CRDT operation begins before its quorum read, not at its
     /// write.
     pub began: Epoch,
-    /// The owners of the key. The tally and the bit sets identify an owner by its index in this list.
+    /// The owners of the key. Quorum counting identifies each owner by its index in this list.
     pub owners: Vec<NodeId>,
     /// The durability that an owner must reach before it acknowledges the write.
     pub durability: Durability,
@@ -141,7 +143,8 @@ pub struct WriteOp {
     /// ring for the same epoch.
     pub ring_digest: RingDigest,
     stage: Stage,
-    /// The number of dots that were skipped when the dot of this write was allocated.
+    /// The number of unused dot counters directly below this write's dot. The write supersedes these dots, so that the
+    /// causal context has no gap.
     skipped: u64,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
@@ -149,8 +152,8 @@ pub struct WriteOp {
     /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
     /// the old owners of a moving partition, and the second to its new owners.
     ordering: [u8; 2],
-    /// Counts the rejections of the current attempt's timestamp as stale. The coordinator resends the write unchanged
-    /// at most [`MERGES_MAX`] times.
+    /// The number of times that owners have rejected the current attempt's timestamp as stale. This count limits the
+    /// resends to [`MERGES_MAX`].
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -239,9 +242,9 @@ impl WriteOp {
     /// Whether the timestamp of the write is final, so that retries must keep it.
     ///
     /// The timestamp becomes final once the owners that stored the write form a majority and overlap every write
-    /// quorum. Any earlier acknowledged write with a higher timestamp would have been reported by then. So a higher
-    /// timestamp that appears afterwards belongs to a newer write, whose client may have read this write. Raising this
-    /// write's timestamp would wrongly overwrite that newer write.
+    /// quorum. If an earlier acknowledged write had a higher timestamp, one of these owners would have reported it. So
+    /// a higher timestamp that appears afterwards belongs to a newer write, whose client may have read this write.
+    /// Raising this write's timestamp would wrongly overwrite that newer write.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.stage == Stage::Ordered
@@ -254,7 +257,8 @@ impl WriteOp {
         self.version = version;
     }
 
-    /// Makes the write supersede the dots that were skipped when its own dot was allocated ([`Allocated::skipped`]).
+    /// Makes the write supersede the `skipped` unused dots directly below its own dot, so that the causal context has
+    /// no gap. See [`Allocated::skipped`].
     pub fn supersede_skipped(&mut self, skipped: u64) {
         self.skipped = skipped;
         self.superseded.add_preceding(self.version.dot, skipped);
@@ -298,8 +302,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If the write repeats an already
-    /// applied data type operation, returns the dot of the original attempt.
+    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If the write repeats a CRDT
+    /// operation that was already applied, the dot is that of the original attempt.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity =
@@ -439,9 +443,9 @@ impl WriteOp {
                 return Next::Done(Err(self.no_dot_error(*refused)));
             }
             WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
-            // The owner has a later timestamp, so retry above it. Don't count this answer as an acknowledgement: the
-            // write must end up later than all writes that were acknowledged before it began. Write quorums overlap, so
-            // at least one owner reports each such write.
+            // The owner has a later timestamp, so retry with a higher one. Don't count this answer as an
+            // acknowledgement: this write must be ordered after every write that was acknowledged earlier. Write
+            // quorums overlap, so at least one owner reports each such write.
             WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
@@ -450,8 +454,8 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // With enough acknowledgements, retries must keep the write's timestamp. Causal keyspaces have no such rule,
-        // because they order versions by causal context.
+        // Once enough owners have acknowledged, retries must keep the write's timestamp. This rule does not apply to
+        // causal keyspaces, which order versions by causal context instead of by timestamp.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
@@ -476,8 +480,8 @@ impl WriteOp {
                 self.tally.ack_hint(slot, fallback.zone);
             }
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // The fallback node rejected the hint, because a timestamp at or below `latest` is too old for safe
-            // tombstone GC. Retry with a higher timestamp.
+            // The fallback node rejected the hint, because such an old timestamp would make tombstone GC unsafe. Retry
+            // with a timestamp above `latest`.
             WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }

@@ -8,8 +8,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
-/// Maximum size of a data type's reply in the cache. Longer replies are dropped, because the cache has thousands of
-/// entries.
+/// Maximum size of a CRDT operation's reply that is cached for retries, in bytes. Longer replies are not kept, because
+/// the cache has thousands of entries.
 const REPLY_BYTES_MAX: usize = 1 << 10;
 
 /// The idempotency key of a write. The client chooses it, or [`item_id`] derives it for an item of a batch.
@@ -32,13 +32,14 @@ pub struct WriteIdentity {
     pub expires_ms: u64,
     /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
-    /// The number of dots directly below `dot` that the write supersedes.
+    /// The number of unused dot counters directly below `dot`. The write supersedes these dots, so that the causal
+    /// context has no gap.
     pub skipped: u64,
 }
 
 impl WriteIdentity {
-    /// Copies the fields of `version` that a retry of the write must reuse. A retry may still raise the copied
-    /// timestamp.
+    /// Copies the dot, timestamp, epoch and expiry of `version`, for use in a retry of the write. The timestamp is not
+    /// marked as final, so the retry may still raise it.
     #[must_use]
     pub const fn of(version: &Version) -> Self {
         let Version { dot, written, epoch, expires_ms, .. } = *version;
@@ -115,8 +116,8 @@ impl RetryCache {
         }
     }
 
-    /// Marks the retry of a data type operation as in progress, regardless of earlier attempts. The caller must have
-    /// asked the owners whether they already applied the operation: see `node::requests::dedup`.
+    /// Marks a retried CRDT operation as in progress, regardless of earlier attempts. The caller must first ask the
+    /// owners whether they already applied the operation: see `node::requests::dedup`.
     pub fn resume(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
@@ -169,7 +170,7 @@ pub struct ForwardedOps {
 }
 
 impl ForwardedOps {
-    /// Creates a table for up to `max` request ids. A `max` of zero is treated as one.
+    /// Creates a table that remembers up to `max` forwarded operations. A `max` of zero is treated as one.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max: max.max(1), known: BTreeMap::new(), order: VecDeque::new() }
@@ -190,7 +191,7 @@ impl ForwardedOps {
     }
 
     /// Records that the request was forwarded to the owner `to`. The caller must be sure that no other owner has
-    /// applied it.
+    /// applied the request.
     pub fn insert(&mut self, request: RequestId, to: (NodeId, Incarnation)) {
         if self.known.insert(request, to).is_none() {
             self.order.push_back(request);

@@ -25,7 +25,7 @@ const TOKEN_AFTER_QUIET_US: u64 = 100_000;
 /// One message that a watch sends to its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
-    /// The position in [`Subscription::polls`] of the partition that this message is about.
+    /// Identifies the watched partition that this message is about, as an index into [`Subscription::polls`].
     pub poll: usize,
     pub partition: PartitionId,
     /// The current versions of the watched keys that may have changed.
@@ -50,14 +50,14 @@ pub struct Subscription {
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// When the client must get its next resume token, and the index in `polls` of the partition that changed last.
-    /// `None` if the last message had a token.
+    /// When the client must get its next resume token, and the index of the watched partition that changed last. `None`
+    /// if the last message to the client had a token.
     token_due: Option<(MonoUs, usize)>,
 }
 
 impl Subscription {
-    /// Starts a watch, or resumes one from a resume token. The first request for each partition reads changes at once,
-    /// instead of waiting for a new one.
+    /// Starts a watch, or resumes a watch from a resume token. The first request for each partition reads the existing
+    /// changes at once, and does not wait for a new change.
     #[must_use]
     pub fn new(mut polls: Vec<Poll>, now_us: MonoUs) -> Self {
         polls.iter_mut().for_each(|poll| poll.waits = false);
@@ -82,8 +82,8 @@ impl Subscription {
         self.reads < READS_MAX && !self.due.is_empty()
     }
 
-    /// Picks the next partition with unread changes, and returns its index in [`Self::polls`]. The caller must send the
-    /// request at that index, and pass the answer to [`Self::answered`].
+    /// Picks the next watched partition with unread changes. Returns the index of that partition's request in
+    /// [`Self::polls`]. The caller must send the request, and pass the answer to [`Self::answered`].
     pub fn next_read(&mut self) -> Option<usize> {
         let index = self.due.pop_front_if(|_| self.reads < READS_MAX)?;
         self.reads += 1;
@@ -92,8 +92,8 @@ impl Subscription {
 
     /// Handles an owner's answer to a request for a partition's changes. Returns the message for the client, if any.
     ///
-    /// If the partition's next request is a long poll ([`Poll::waits`]), the caller must send it at once. Otherwise
-    /// [`Self::next_read`] picks the partition later.
+    /// If the partition has no more unread changes ([`Poll::waits`]), the caller must at once send a request that waits
+    /// for the next change. Otherwise [`Self::next_read`] picks the partition again later.
     pub fn answered(&mut self, now_us: MonoUs, index: usize, polled: Polled) -> Option<Notice> {
         let Polled { changes, cursor, reset, more, .. } = polled;
         let poll = &mut self.polls[index];

@@ -92,8 +92,8 @@ impl Age {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
     pub partition: PartitionId,
-    /// Keyspaces with a replication factor below this value are not compared, because only one of the two owners stores
-    /// them.
+    /// The lowest replication factor to include in the comparison. Keyspaces with a lower factor are not stored on both
+    /// of the comparing owners.
     pub copies_min: u8,
     /// The cluster's epoch when the two owners compare their records. The field `age` is relative to this epoch.
     pub epoch: Epoch,
@@ -101,8 +101,8 @@ pub struct Range {
     /// The epoch up to which the partition's tombstones are purged. Both owners must agree on this epoch. Otherwise one
     /// owner would send purged tombstones back to the other.
     pub purged: Epoch,
-    /// If tombstone GC requested this comparison: the epoch to which the partition's GC watermark is to advance.
-    /// Otherwise zero.
+    /// The epoch to which tombstone GC wants to advance the partition's GC watermark. Zero if tombstone GC did not
+    /// request this comparison.
     pub closed: Epoch,
 }
 
@@ -137,8 +137,8 @@ pub trait Digests: Send + Sync {
     /// than `range.epoch`, because it keeps separate digests only for the latest two epochs.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
-    /// Returns the deltas that make a bucket's digests equal to `records`, the digests recomputed by keyspace and
-    /// epoch.
+    /// Returns the changes that correct a bucket's digests. The argument `records` holds the correct digest for each
+    /// keyspace and epoch, recomputed from the stored records.
     fn corrections(
         &self,
         partition: PartitionId,
@@ -259,8 +259,8 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // A plain sum suffices, although it ignores which bucket a digest belongs to. Each version's hash already includes
-    // the record's key, and the key determines the bucket.
+    // A plain sum of the bucket digests is enough, although a sum ignores their positions. Each version's hash already
+    // includes the record's key, and the key determines the bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

@@ -7,25 +7,27 @@
 //! from other owners may lack the latest dots. A reused dot loses data: other owners mistake the second write for the
 //! superseded first write, and drop it.
 //!
-//! So the first counter of a key after a boot, or after a data loss, is this node's clock. The clock advances at least
-//! as fast as the counters, so it is above all earlier dots. Each such gap adds one span to the context.
+//! So after a boot or a data loss, a key's counter jumps to the current value of this node's clock. The clock advances
+//! at least as fast as the counters, so its value is above all earlier counters. Each such jump adds one span to the
+//! context.
 //!
 //! Purging a record also removes the latest dots of its key. A client's old context may then bring earlier dots back
-//! into the record. So if a record's highest counter is below any purged counter, the next counter is the clock too. No
-//! live version uses the counters that this jump skips. The write supersedes them, so the context gets no gap.
+//! into the record. So the counter also jumps to the clock's value if the record's highest counter is below any purged
+//! counter. No live version uses the skipped counters. The write supersedes them, so the context gets no gap.
 
 use crate::model::context::Context;
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// A sentinel that means "trust no stored dot counter". A data loss sets it, and the next dot allocation clears it.
+/// The value of `trusted_from` between a data loss and the next dot allocation. It means that no dot counter stored in
+/// a record is safe to increment.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// A new dot may continue from a record's stored counter only if that counter is at least this value. A lower
-    /// counter may predate a data loss, so incrementing it could reuse a dot.
+    /// The lowest stored dot counter that is safe to increment. A record with a lower counter may have lost later dots,
+    /// so incrementing that counter could reuse a dot.
     trusted_from: AtomicU64,
     /// The highest dot counter of all purged records.
     purged: AtomicU64,
@@ -35,12 +37,13 @@ pub struct DotAllocator {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocated {
     pub counter: u64,
-    /// The number of counters directly below `counter` that the write must supersede.
+    /// The number of unused counters directly below `counter`. The write must supersede them, so that the causal
+    /// context has no gap.
     pub skipped: u64,
 }
 
 impl DotAllocator {
-    /// Makes the allocator stop incrementing the dot counters that records hold now, because later dots may be lost.
+    /// Marks all dot counters stored in records as unsafe to increment, because the records may lack their latest dots.
     /// Call this after records were lost, dropped or restored from other owners, and before the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);

@@ -1,7 +1,7 @@
 //! Encodes the expiry index, which lets a purge find expired values without scanning all records.
 //!
 //! ```text
-//! 8 | u16 partition | u32 Unix seconds | engine key     the record has expired at that time; no value
+//! 8 | u16 partition | u32 Unix seconds | storage key    the record has expired at that time; no value
 //! ```
 //!
 //! Entries are stored in [`Table::Digests`](crate::port::Table::Digests). The batch that writes a record also replaces
@@ -25,7 +25,7 @@ pub fn entry_key(partition: PartitionId, expires_s: u32, engine_key: &[u8]) -> B
     key.into()
 }
 
-/// Decodes the key of an index entry into the expiry time and the record's engine key.
+/// Decodes the key of an index entry into the expiry time and the record's storage key.
 #[must_use]
 pub fn read_entry_key(mut key: &[u8]) -> Option<(u32, &[u8])> {
     if key.try_get_u8().ok()? != ENTRIES {
@@ -39,7 +39,7 @@ pub fn read_entry_key(mut key: &[u8]) -> Option<(u32, &[u8])> {
 #[must_use]
 pub fn entries_span(partition: PartitionId, wall_ms: u64) -> (Bytes, Bytes) {
     let last = u32::try_from(wall_ms / 1_000).unwrap_or(u32::MAX);
-    // No engine key is greater than this, because it would need the keyspace id `u32::MAX`.
+    // This bound is above every record's storage key, because no record has the keyspace id `u32::MAX`.
     (entry_key(partition, 0, &[]), entry_key(partition, last, &[u8::MAX; 9]))
 }
 

@@ -60,7 +60,7 @@ pub struct RecordMeta {
     pub superseded: Context,
     /// The hash of the whole record, as [`Record::digest`] returns it.
     pub digest: u64,
-    /// The time under which the expiry index lists the record, as [`expires_s`] returns it.
+    /// The latest expiry time of the record's values, in Unix seconds. Zero if no value has a TTL. See [`expires_s`].
     pub expires_s: u32,
 }
 

@@ -1,5 +1,5 @@
-//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones, expiry
-//! times and receipts.
+//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones, expiry times,
+//! and receipts that deduplicate retried operations.
 
 pub mod metadata;
 pub mod dots;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 pub struct PurgeEntries {
     /// The epoch under which the tombstone index lists the record.
     pub deleted: Option<Epoch>,
-    /// The Unix time in seconds under which the expiry index lists the record, or zero.
+    /// The record's expiry time in the expiry index, in Unix seconds. Zero if the record has no entry there.
     pub expires_s: u32,
 }
 

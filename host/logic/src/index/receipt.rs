@@ -1,5 +1,5 @@
-//! Deduplicates retried operations on data types. A replica commits a *receipt* together with the state that contains
-//! the operation.
+//! Deduplicates retried CRDT operations. When a replica applies an operation, it stores a proof, the *receipt*, in the
+//! same commit as the new CRDT state.
 //!
 //! ```text
 //! 7 | u64 id                 varint node, incarnation, counter | u64 timestamp
@@ -10,10 +10,11 @@
 //! needs no update when later operations replace the version. Conditional writes can use the same test to find their
 //! own write among the ancestors of a version.
 //!
-//! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans the keys after its first
-//! receipt, and removes expired receipts. Ids are hashes, so these scans reach all receipts. Tombstone GC also scans
-//! them, for nodes that get no further operations. A receipt that seems far too old, or is from the future, was stored
-//! before the clock was set. Its lifetime restarts.
+//! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans a few stored receipts, and
+//! removes the expired ones. The scan starts at the id of the first new receipt. Ids are hashes, so these scans
+//! eventually reach all receipts. Tombstone GC also scans the receipts, because a node may get no further operations.
+//!
+//! A receipt that seems far too old, or is from the future, was stored before the clock was set. Its lifetime restarts.
 
 use crate::model::context::{get_varint, put_varint};
 use crate::model::id::{Dot, Incarnation, Key, NodeId};
@@ -57,7 +58,7 @@ impl ReceiptId {
     }
 }
 
-/// Proof that a replica has stored the result of a data type operation. It keeps a retry from being applied twice.
+/// Proof that a replica has stored the result of a CRDT operation. It keeps a retry from being applied twice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub id: ReceiptId,
@@ -106,7 +107,7 @@ pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     let Some(first) = receipts.first() else { return Vec::new() };
     let now_ms = receipts.iter().map(|receipt| receipt.written.ms()).max().unwrap_or_default();
     let mut changes = Vec::new();
-    // Ignore a read error. Expired receipts then merely stay on disk until a later scan removes them.
+    // Ignore a read error during this cleanup. The expired entries merely stay on disk until a later scan.
     let _ = expire(store, &first.id.engine_key(), SCAN_FACTOR * (receipts.len() + 1), now_ms, &mut changes);
     changes.extend(receipts.iter().map(Receipt::change));
     changes

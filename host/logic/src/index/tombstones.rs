@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! 4 | u16 partition                              purge mark: u64 epoch | u64 clock | u64 hash of key, epoch and clock
-//! 5 | u16 partition | u64 epoch | engine key     index entry: the key has or had a tombstone of that epoch; no value
+//! 5 | u16 partition | u64 epoch | storage key    index entry: the key has or had a tombstone of that epoch; no value
 //! ```
 //!
 //! Both are stored in [`Table::Digests`]. An index entry is committed in the same batch as its tombstone. The entry may
@@ -41,7 +41,7 @@ pub fn entry_key(partition: PartitionId, epoch: Epoch, engine_key: &[u8]) -> Byt
     key.into()
 }
 
-/// Decodes the key of an index entry into the tombstone's epoch and the record's engine key.
+/// Decodes the key of an index entry into the tombstone's epoch and the record's storage key.
 #[must_use]
 pub fn read_entry_key(mut key: &[u8]) -> Option<(Epoch, &[u8])> {
     if key.try_get_u8().ok()? != ENTRIES {

@@ -84,7 +84,8 @@ pub struct Key {
 }
 
 impl PartitionId {
-    /// The half-open range of the partition's engine keys. The last partition ends at a bound above every valid key.
+    /// The half-open range of the storage keys of the partition's records. The last partition ends at a bound above
+    /// every valid key.
     pub(crate) fn engine_keys(self) -> (Bytes, Bytes) {
         let end = self.0.checked_add(1).map_or_else(|| alloc::vec![0xFF; 5], |next| next.to_be_bytes().to_vec());
         (Bytes::copy_from_slice(&self.0.to_be_bytes()), end.into())
@@ -102,7 +103,8 @@ pub struct Place {
 }
 
 impl Place {
-    /// Parses the partition and bucket at the start of an [engine key](Key::engine_key). `None`: the key is too short.
+    /// Parses the partition and bucket at the start of a record's [storage key](Key::engine_key). Returns `None` if the
+    /// key is too short.
     #[must_use]
     pub fn of_engine_key(key: &[u8]) -> Option<Self> {
         let partition = PartitionId(u16::from_be_bytes(key.get(..2)?.try_into().ok()?));
@@ -142,7 +144,7 @@ impl Key {
         out
     }
 
-    /// Parses an engine key. Returns `None` if the bytes are malformed.
+    /// Parses a record's storage key. Returns `None` if the bytes are malformed.
     #[must_use]
     pub fn from_engine_key(bytes: &[u8]) -> Option<Self> {
         let keyspace = KeyspaceId(u32::from_be_bytes(bytes.get(4..8)?.try_into().ok()?));

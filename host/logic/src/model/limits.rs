@@ -52,7 +52,8 @@ pub struct Limits {
     /// Timeout of anti-entropy requests and hint deliveries, in milliseconds. After it, the session ends or the hint is
     /// sent again.
     pub sync_answer_ms: u64,
-    /// How long a partition must have no writes before anti-entropy compares its current epoch, in milliseconds.
+    /// How long a partition must have no writes before anti-entropy compares the records written in the current epoch,
+    /// in milliseconds.
     pub sync_quiet_ms: u64,
     /// How often this node checks all its records for corruption (scrub), in milliseconds.
     pub scrub_period_ms: u64,
@@ -62,8 +63,8 @@ pub struct Limits {
     pub lingering_max: usize,
     /// Maximum bytes of values held by all operations that have replied to their client and still wait for slow owners.
     pub lingering_bytes_max: usize,
-    /// How long a read waits after its reply for slow owners, to repair them too, in milliseconds. It is also the
-    /// timeout of a read repair.
+    /// How long a read keeps waiting for slow owners after it has replied to the client, in milliseconds. The wait lets
+    /// read repair cover those owners too. This value is also the timeout of a read repair.
     pub repair_after_ms: u64,
     /// Maximum number of read repairs in flight. Further differences are left to later reads.
     pub repairs_max: usize,
@@ -81,7 +82,8 @@ pub struct Limits {
     pub hint_window_max: usize,
     /// Maximum size of the hints in flight to one owner, in bytes. A single hint may exceed it.
     pub hint_window_bytes_max: usize,
-    /// Delay before hints are sent to an owner: at first, after a refusal and after a lost connection. In milliseconds.
+    /// Delay before this node sends stored hints to their owner, in milliseconds. It applies to the first attempt, and
+    /// to retries after a refusal or a lost connection.
     pub hint_retry_ms: u64,
     /// Maximum number of entries in this node's list of missed writes that anti-entropy must repair. If the list
     /// overflows, all partitions are repaired.
@@ -99,8 +101,8 @@ pub struct Limits {
     pub scans_max: usize,
     /// Bytes per second that all clients' keyspace scans on this node may read together. Zero: no limit.
     pub scan_bytes_per_second: u64,
-    /// Maximum number of watched partitions, summed over all watches of this node's clients. It also limits the long
-    /// polls that wait at this node.
+    /// Maximum number of watched partitions, summed over all watches of this node's clients. This value also limits the
+    /// number of watch requests that wait at this node for a change.
     pub watched_partitions_max: usize,
     /// Memory limit of the log of recent changes, in bytes. A watcher that falls behind the log must reread all its
     /// keys.

@@ -13,8 +13,8 @@ use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before the cutoff are dead. The result is the
-/// latest cutoff in `versions`, raised so that expired values are dead too.
+/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before the cutoff count as deleted. The result is
+/// the latest cutoff in `versions`, raised so that expired values count as deleted too.
 ///
 /// A state that was created after an older value had expired starts a new value. The new value does not keep the older
 /// value alive. An owner can store both values if other owners purged the older value first.
@@ -52,15 +52,15 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
 /// When the value that consists of these sibling states expires, in Unix milliseconds. Zero means never.
 pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     let latest = states.map(|state| state.expires_ms.wrapping_sub(1)).max();
-    // An expiry of zero means "never". The wrapping subtraction above made zero the maximum; adding one undoes that.
+    // An expiry of zero means "never". Subtracting one with wraparound made zero the maximum; adding one undoes that.
     latest.map_or(0, |latest| latest.wrapping_add(1))
 }
 
 impl Lineage {
     /// Derives the actor id for updates of a CRDT value from the node's own actor id, `base`.
     ///
-    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A value that restarts empty
-    /// would break this rule. So the id also depends on when the value was created and last deleted.
+    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A value that is deleted and
+    /// created again would break this rule. So the id also depends on when the value was created and last deleted.
     #[must_use]
     pub fn actor(self, base: Incarnation) -> Incarnation {
         if self == Self::NONE {

@@ -167,8 +167,8 @@ impl Record {
         self.versions.iter().max_by_key(|version| version.timestamp())
     }
 
-    /// Adds a version as a sibling. If the record already has its dot, the version with the later timestamp stays. A
-    /// coordinator may give a write a new timestamp and keep the dot.
+    /// Adds a version as a sibling. If the record already has a version with the same dot, the one with the later
+    /// timestamp stays. This happens when a coordinator retries a write with a new timestamp.
     pub fn insert(&mut self, version: Version) {
         match self.versions.binary_search_by_key(&version.dot, |v| v.dot) {
             Err(at) => self.versions.insert(at, version),
@@ -236,8 +236,8 @@ impl Record {
     /// Decodes a stored record without copying its values. Empty bytes decode to the empty record.
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes are not a valid record. No input causes a panic or an allocation beyond its own
-    /// size.
+    /// [`DecodeError`] if the bytes are not a valid record. Decoding never panics, and never allocates more than the
+    /// size of the input.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         if bytes.is_empty() {
             return Ok(Self::default());

@@ -1,4 +1,4 @@
-//! The hybrid logical clock (HLC; Kulkarni et al. 2014), and the current time as an argument.
+//! The hybrid logical clock (HLC; Kulkarni et al. 2014), and the types in which callers pass the current time.
 //!
 //! DDIA chapter 8 explains why wall clocks alone can't order writes.
 

@@ -80,8 +80,8 @@ impl Version {
         self.value.as_ref().map_or(0, Bytes::len)
     }
 
-    /// Builds the version that replaces the siblings `all` with the merged `value`. It has their latest timestamp,
-    /// epoch and expiry.
+    /// Builds the version that replaces the siblings `all` with the merged `value`. The new version takes the latest
+    /// timestamp, epoch and expiry found among the siblings.
     ///
     /// Owners merge independently and must get the same result in any merge order. So the dot's counter is a hash of
     /// the other fields (part of the stored format), and equal dots imply equal versions. The dot has node 0 and

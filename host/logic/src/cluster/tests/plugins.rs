@@ -139,7 +139,7 @@ fn the_first_quarantine_ends_by_itself_and_the_next_one_does_not() {
     // After an operator has released the plugin, its next quarantine is temporary again.
     apply(&mut state, &[release(1), pause(1, 2)]);
     assert!(state.ends_by_itself(hash_of(1)));
-    // An operator's quarantine is permanent, even if it replaces a temporary one.
+    // When an operator quarantines a plugin, the quarantine is permanent, even if a temporary one was in effect.
     apply(&mut state, &[quarantine(1, 3)]);
     assert_eq!((ends(&state), state.plugins[&hash_of(1)].quarantine.as_ref().unwrap().node), (None, NodeId(3)));
     apply(&mut state, &[release(1), quarantine(1, 1)]);

@@ -18,8 +18,8 @@ fn set_state(state: &mut State, node: u64, member_state: MemberState) {
     state.members.get_mut(&NodeId(node)).unwrap().state = member_state;
 }
 
-/// The Raft voters that the leader selects if every node responds. `follows` lists the nodes that have caught up with
-/// the log.
+/// Returns the leader's next choice of Raft voters, assuming that every node responds. The argument `follows` lists the
+/// nodes that have caught up with the Raft log.
 fn next(voting: &[u64], zones: &[&str], follows: &[u64]) -> Option<BTreeSet<NodeId>> {
     in_zones(zones).next_voters(&set(voting), |node| follows.contains(&node.0), |_| true)
 }
@@ -103,8 +103,8 @@ proptest! {
         }
     }
 
-    /// Members join, leave, die and stop responding at random. An unresponsive member that stays in the cluster may
-    /// lose its Raft vote only if the number of voters falls.
+    /// Members join, leave, die and stop responding at random. An unresponsive member must keep its Raft vote while it
+    /// stays in the cluster, unless the total number of voters shrinks.
     #[test]
     fn a_silent_voter_keeps_its_vote(steps in prop::collection::vec((1u64..8, 0u8..4, any::<u8>()), 1..40)) {
         let mut state = in_zones(&["", "a", "b", "a", "b", "c", ""]);

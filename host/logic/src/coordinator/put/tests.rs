@@ -191,7 +191,8 @@ fn a_timestamp_is_final_when_its_owners_overlap_every_write_quorum() {
     let ordering =
         |w| ReplicaSet::of(Owners { read: &owners, old: &owners, next: None, r: 2, w: [w; 2] }, Some(3)).ordering;
     assert_eq!([1, 2, 3].map(|w| ordering(w)[0]), [3, 2, 2], "with W=1, any single owner may hold a write");
-    // While the partition moves, a majority of the old owners and a majority of the new owners are needed.
+    // While the partition moves, a write's timestamp is final only once a majority of the old owners and a majority of
+    // the new owners have acknowledged.
     let mut op = op_for(ReplicaSet { needed: [3; 2], ..moving() });
     for node in [1, 3] {
         op.answered(NodeId(node), &WriteOutcome::Stored);

@@ -65,8 +65,8 @@ impl Page {
 
     /// Adds the digests of the selected epochs to `into`. `age` selects the epochs relative to the epoch `current`.
     ///
-    /// Returns false if there are digests newer than `current`, unless `age` selects all epochs. Only the latest two
-    /// epochs are kept separately, so the selected digests may be unavailable.
+    /// Returns false if this page has digests of an epoch after `current`, unless `age` selects all epochs. The
+    /// selected digests may then be merged with older ones, because only the latest two epochs are kept separately.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;

@@ -62,7 +62,7 @@ impl DigestTable {
     /// When the store can't read or write. An interrupted rebuild starts over at the next call.
     pub fn open(store: &dyn Store, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) -> Result<Self, StoreError> {
         let table = Self::open_with_progress(store, keyspaces, &mut |_| true)?;
-        // `table` is `None` only if the progress callback cancels the recomputation, and the callback above never does.
+        // `table` is never `None` here, because this function's progress callback never cancels the recomputation.
         Ok(table.unwrap_or_default())
     }
 
@@ -142,7 +142,8 @@ impl DigestTable {
     /// written last. After an interruption that entry is missing, so the next start recomputes the digests.
     fn rewrite(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         loop {
-            // Delete the old digests in key order. Their validity marker has the lowest key, so it is deleted first.
+            // Delete the old digests in key order. The entry that marks the digests as valid has the lowest key, and so
+            // is deleted first.
             let mut old = Vec::new();
             store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |key, _| {
                 old.push(Change::Delete { table: Table::Digests, key: Bytes::copy_from_slice(key) });

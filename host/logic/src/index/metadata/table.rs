@@ -15,7 +15,7 @@ use siphasher::sip128::SipHasher13;
 /// Bytes of memory for a typical cached record: its entry, its slot in the hash table, and spare capacity.
 pub const META_BYTES: usize = size_of::<Entry>() + 16;
 
-/// A keyed 128-bit hash that identifies an engine key in the cache.
+/// A keyed 128-bit hash of a record's storage key. It identifies the record in the metadata cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint(u64, u64);
 
@@ -46,7 +46,7 @@ struct Single {
     /// widths in [`ORIGIN_BITS`].
     origin: u64,
     expires_s: u32,
-    /// Holds 1 for a tombstone. Otherwise holds the size of the value in bytes plus 2, so that 0 and 1 stay reserved.
+    /// The size of the value in bytes, plus 2. The number 1 stands for a tombstone, and 0 is reserved.
     size: NonZeroU32,
 }
 
@@ -216,8 +216,8 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts entries until at most `bytes` are in use, in roughly FIFO order. Each eviction moves the last entry into
-    /// the gap. The eviction cursor (`hand`) then skips that entry, because it is new.
+    /// Evicts entries until at most `bytes` are in use, in roughly FIFO order. The newest entry is moved into the
+    /// evicted entry's position. So the eviction cursor (`hand`) skips that position.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

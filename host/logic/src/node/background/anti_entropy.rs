@@ -75,7 +75,7 @@ pub struct SyncStats {
 struct Running {
     pair: Pair,
     remaining: Remaining,
-    /// Set if a partition move or tombstone GC started the comparison.
+    /// The partition move or tombstone GC task that needs this comparison. `None` for ordinary anti-entropy.
     purpose: Option<Purpose>,
     session: Session,
     /// The number of versions in the other owner's last response that this node did not store.
@@ -85,7 +85,8 @@ struct Running {
     deadline: MonoUs,
 }
 
-/// The progress of a partition's comparison across its sessions. Each session compares one group of epochs ([`Age`]).
+/// The work that is left in a partition's anti-entropy comparison. The records are grouped by the epoch in which they
+/// were written ([`Age`]), and each group is compared in its own session.
 #[derive(Debug, Default)]
 struct Remaining {
     ages: VecDeque<Age>,
@@ -95,7 +96,7 @@ struct Remaining {
     is_refused: bool,
 }
 
-/// Why a partition is compared over all its epochs in one session.
+/// The reason for a comparison that covers all of a partition's records in one anti-entropy session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
@@ -103,14 +104,15 @@ pub(crate) enum Purpose {
     /// A handover: this node sends its records of the partition to an owner. Only keyspaces with at least this
     /// replication factor are included.
     HandOver(u8),
-    /// Tombstone GC needs the comparison before it can advance the partition's GC watermark to this epoch.
+    /// Tombstone GC compares the partition in order to advance the partition's GC watermark to the given epoch.
     Gc(Epoch),
 }
 
 /// The event that a running anti-entropy comparison needs before it can continue.
 #[derive(Debug)]
 enum WaitingFor {
-    /// Anti-entropy waits for this many writes to the local disk. `Disk(0)` waits for a disk read instead.
+    /// Anti-entropy waits for the local disk: either for the given number of writes or, if that number is zero, for one
+    /// read.
     Disk(usize),
     /// Anti-entropy waits until the rate limit allows sending this request.
     Budget(SyncAsk),
@@ -293,8 +295,8 @@ impl Node {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // A handover ignores how far tombstones are purged. This node only sends records, so it can't get purged
-            // records back.
+            // A handover only sends records, so it can't bring purged records back to this node. The two nodes
+            // therefore need not have purged tombstones up to the same epoch.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -552,8 +554,8 @@ impl Node {
     /// Hashes the resolvers of all keyspaces with a replication factor of at least `copies_min`. If this node lacks a
     /// resolver plugin, the node id is hashed too, so that the result differs from every other node's hash.
     ///
-    /// Keyspaces without data in the partition are hashed too, so records need not be counted per keyspace. This works
-    /// because the two comparing owners are in the same epoch, and so have the same keyspace definitions.
+    /// The hash includes keyspaces that have no records in the partition, which avoids counting records per keyspace.
+    /// Both owners hash the same keyspaces, because they compare only while they are in the same epoch.
     fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
@@ -572,8 +574,8 @@ impl Node {
     }
 }
 
-/// Whether this node is missing a plugin that the keyspace needs to resolve conflicts on write. Returns false for data
-/// types and for resolvers that merge on read. Those plugins never change a stored record by themselves.
+/// Whether this node is missing a plugin that the keyspace needs to resolve conflicts on write. CRDT plugins and
+/// resolvers that merge on read don't count, because they never change a stored record by themselves.
 fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)

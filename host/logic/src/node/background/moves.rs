@@ -90,7 +90,7 @@ enum JobPurpose {
         change: u64,
         partition: PartitionId,
     },
-    /// Flush the store, so that this node restarts in this epoch or a later one, even after a power cut.
+    /// Flush the store, so that this node never restarts in an epoch before the given one, even after a power cut.
     Epoch(Epoch),
     Drop(PartitionId),
     CheckSpace,
@@ -107,8 +107,8 @@ pub(crate) struct Moves {
     /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop in the cluster's
     /// Raft log.
     unreported_drop: Option<Epoch>,
-    /// The latest epoch that this node has flushed to disk. The node reports an epoch to the cluster only after that
-    /// flush, so that a power cut can't undo a reported epoch.
+    /// The cluster epoch that this node was in at its latest flush to disk. The node reports reaching an epoch only
+    /// after such a flush, so that a power cut can't undo the report.
     durable: Epoch,
     flushing: bool,
     /// The id of the newest disk job at the moment when a ring change last began or ended. Once this job is done, all
@@ -282,7 +282,8 @@ impl Node {
     }
 
     /// If a keyspace's replication factor has changed, restarts all handovers and the search for records to hand over.
-    /// Running deletions can continue safely: [`KeyspaceFilter`] lets them delete only keyspaces that were handed over.
+    /// Deletions of handed-over partitions keep running, because [`KeyspaceFilter`] limits them to the keyspaces that
+    /// were handed over.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -354,8 +355,8 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// Returns the epoch to flush to disk, if any. This node may acknowledge the end of a ring change, or a keyspace
-    /// drop, only after that flush.
+    /// Returns the cluster epoch, if any, that this node must make durable by flushing its store. The node may
+    /// acknowledge the end of a ring change, or a keyspace drop, only after that flush.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -424,8 +425,8 @@ impl Node {
         self.compare_with(step, partition, missing, Purpose::Fetch);
     }
 
-    /// Sends a partition that this node has lost to the next owner. Once enough owners have the partition, this node
-    /// keeps its own copy only for a limited time.
+    /// Sends a partition that this node no longer owns to one of its current owners. Once enough owners have the
+    /// partition, this node keeps its own copy only for a limited time.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();
@@ -515,8 +516,9 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // `node` has received the keyspaces with replication factor `copies` or higher. Record the handover
-                    // for all these factors. An owner at one factor is also an owner at every higher factor.
+                    // `node` has received all keyspaces with replication factor `copies` or higher, so record the
+                    // handover for each of these factors. A node that owns a partition at one factor also owns it at
+                    // all higher factors.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
@@ -546,7 +548,8 @@ impl Node {
         let now = step.now.mono_us;
         match (purpose, outcome) {
             (JobPurpose::Survey, MoveOutcome::Surveyed(held)) => {
-                // If a new listing of the stored partitions was requested while this listing ran, keep that request.
+                // This node has listed the partitions on its disk. If another listing was requested in the meantime,
+                // leave that one scheduled.
                 if self.moves.survey == Survey::Running {
                     self.moves.survey = Survey::Known;
                 }

@@ -110,8 +110,9 @@ struct Distrust {
 #[derive(Debug)]
 struct Restored {
     key: Key,
-    /// The time from which the restored record can be verified. By then, all writes in flight during the restore have
-    /// ended. [`MonoUs::MAX`] until this node knows its partitions.
+    /// The earliest time to verify the restored record against the other owners. By then, all writes that were in
+    /// flight during the restore have ended. The value is [`MonoUs::MAX`] until this node knows which partitions it
+    /// owns.
     writes_end: MonoUs,
     /// Whether the verification of the restored record has started. A comparison with the other owners verifies that
     /// the record lacks no write.
@@ -357,7 +358,7 @@ impl Scrubber {
         self.restored.push_back(Restored { key, writes_end, is_compared: false });
     }
 
-    /// Records that all epochs of a partition were compared with another owner.
+    /// Notes that anti-entropy has compared all of a partition's records with another owner.
     fn compared(&mut self, node: &NodeContext<'_>, partition: PartitionId, owner: NodeId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.owners_left.remove(&owner);
@@ -381,8 +382,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Notes another attempt to repair a corrupt partition by anti-entropy. The attempt continues with the owners that
-    /// are not compared yet. If there are none, it starts over with all other owners.
+    /// Starts another attempt to repair a corrupt partition by comparing it with its other owners. The attempt covers
+    /// the owners that have not been compared yet. If none are left, the attempt covers all other owners again.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;

@@ -46,8 +46,8 @@ pub enum Undrained {
     Hints(NodeId),
     /// A disk error occurred while the node searched its store for hints from old epochs.
     Store,
-    /// The node has no old writes or hints left, but its report of that fact (`Drained`) is not yet applied from the
-    /// Raft log.
+    /// The node has no writes or hints left from old epochs. The Raft entry (`Drained`) that reports this is not
+    /// applied yet.
     Proposed,
 }
 
@@ -76,12 +76,12 @@ enum LoadState {
 /// The progress of this node's next report that it has no writes or hints left from an old epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
-    /// No check is running. At this time the node next checks whether writes or hints of old epochs remain.
+    /// The node waits until the given time, and then checks whether any writes or hints from old epochs remain.
     Idle(MonoUs),
     /// A disk job is searching for hints from an old epoch. Tombstone GC can pass that epoch only if none are left.
     Checking,
-    /// The node has no unfinished writes and no hints at or below this watermark. The node keeps proposing a Raft entry
-    /// (`Drained`) that reports this, until the entry is applied.
+    /// The node has no unfinished writes and no hints at or below the given GC watermark. The node reports this in a
+    /// Raft entry (`Drained`), which it proposes repeatedly until the entry is applied.
     Done(Watermark),
 }
 
@@ -128,7 +128,7 @@ pub(crate) struct TombstoneGc {
     /// The latest epoch that this node has closed: all accepted writes of the epoch are finished, and new ones are
     /// refused.
     closed: Epoch,
-    /// The epoch in which the cluster granted this process its boot number (incarnation).
+    /// The epoch in which this process started, as marked by the cluster's grant of its boot number (incarnation).
     granted: Option<Epoch>,
     /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
     entered: VecDeque<(Epoch, Clocks)>,
@@ -143,14 +143,14 @@ pub(crate) struct TombstoneGc {
     /// Partitions that were compared with all other owners, and whose received records are not flushed to disk yet.
     unflushed: BTreeSet<PartitionId>,
     unflushed_since: MonoUs,
-    /// Partitions that this node has compared with the other owners and fsynced. Each stays here until the cluster's
-    /// Raft log confirms the comparison.
+    /// Partitions that this node has compared with the other owners and fsynced. A partition stays in this set until
+    /// its comparison is recorded in the cluster's Raft log.
     flushed: BTreeSet<PartitionId>,
     flushing: bool,
     /// Whether tombstone GC waits for this node to report the deletion of its former partitions.
     leftover: bool,
-    /// Partitions whose tombstones are due for a purge. Each purge first waits for the given disk job, the last one
-    /// submitted before the GC watermark advanced.
+    /// Partitions whose tombstones are due for a purge. Each value is the last disk job submitted before the
+    /// partition's GC watermark advanced. The purge waits for that job.
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
@@ -425,8 +425,8 @@ impl Node {
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
         }
-        // Report the earlier of two wall clock readings that are an epoch apart. So a clock that jumps ahead for less
-        // than an epoch can't cause values to be purged as expired.
+        // Tombstone GC decides by the reported wall clock which values have expired. Report the earlier of two readings
+        // that are an epoch apart. A clock that jumps ahead for less than an epoch then can't cause a premature purge.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
         Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
@@ -437,7 +437,7 @@ impl Node {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// The permanent obstacle, if any, that keeps this process from reporting `epoch` as drained of writes and hints.
+    /// Returns the reason, if any, why this process can never report that it has no writes or hints left from `epoch`.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -453,8 +453,8 @@ impl Node {
         Some(Due { at, task: Task::Drain(Watermark { epoch, clock }) })
     }
 
-    /// Checks for writes and hints that still hold back tombstone GC. These are from the epoch of `watermark` or
-    /// earlier.
+    /// Checks whether this node still has writes or hints from the epoch of `watermark` or earlier. Tombstone GC must
+    /// wait for such writes and hints.
     fn drain(&mut self, step: &mut Step<'_>, watermark: Watermark) {
         if self.ops.values().filter_map(oldest_epoch).any(|epoch| epoch <= watermark.epoch) {
             self.gc.undrained_reason = Undrained::Writes;
@@ -472,8 +472,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // Report a GC watermark below the timestamps of all stored hints. Even a hint from a later epoch can
-                // have a low timestamp, if its coordinator's clock was slow.
+                // The GC watermark that this node reports must be below the timestamps of all stored hints. Hints from
+                // later epochs count too, because a coordinator with a slow clock can give a hint a low timestamp.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -498,8 +498,8 @@ impl Node {
     fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let watermark = self.state.watermark(partition);
         let horizon = self.state.horizon(watermark.epoch);
-        // The first purge that also covers expired values and causal keyspaces (one with a `horizon`) scans all
-        // records. Earlier purges and earlier releases may have left the partition's indexes incomplete.
+        // A `horizon` lets a purge also cover expired values and causal keyspaces. The partition's first such purge
+        // scans all records, because earlier purges and earlier releases may have left the indexes incomplete.
         let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
         let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
         let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();

@@ -17,8 +17,8 @@ const KEYS_MAX: u64 = 512;
 /// A record counts as disputed between its owners once anti-entropy has received the record this many times. A few
 /// repeats are normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
 const TIMES_MIN: u32 = 5;
-/// The count of a key's repeated repairs is discarded if the record does not arrive again within this many anti-entropy
-/// periods.
+/// This node counts how many times anti-entropy receives the same record. The count is discarded after this many
+/// anti-entropy periods without a repeat.
 const PERIODS: u64 = 4;
 
 /// A record as another owner sent it.
@@ -37,7 +37,7 @@ impl Received {
     }
 }
 
-/// Recently received records, in slots chosen by the hash of the partition key.
+/// The records that anti-entropy has recently received, in a bounded table indexed by a hash of the partition key.
 #[derive(Debug, Default)]
 pub(super) struct Disputes(BTreeMap<u64, Received>);
 

@@ -69,7 +69,8 @@ impl Node {
         }
     }
 
-    /// The next (partition, reachable owner) pair to compare because of missed writes, and when that comparison is due.
+    /// Returns the next comparison that repairs missed writes: its due time, its partition and the other owner. Skips
+    /// unreachable owners.
     pub(super) fn sync_missing_next(&self) -> Option<(MonoUs, Pair)> {
         let running = |pair: Pair| self.anti_entropy.running.values().any(|running| running.pair == pair);
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
@@ -107,8 +108,8 @@ impl Node {
         self.anti_entropy.drifting.iter().filter(|pair| self.anti_entropy.pairs.contains_key(pair)).count() as u64
     }
 
-    /// Restarts a partition's anti-entropy comparisons, because they may already have passed a bucket in which scrub
-    /// has since found corruption. Comparisons for moves and tombstone GC continue.
+    /// Restarts a partition's anti-entropy comparisons after scrub has found a corrupt bucket. A running comparison may
+    /// already be past that bucket. Comparisons for moves and tombstone GC are not restarted.
     pub(crate) fn sync_restart_partition(&mut self, step: &Step<'_>, partition: PartitionId) {
         let of = |(tag, running): (&Tag, &Running)| {
             (running.pair.0 == partition && running.purpose.is_none()).then_some(*tag)

@@ -19,7 +19,8 @@ pub(super) struct ServedRequest {
     /// The id that the requesting owner gave its request. The response repeats it.
     tag: Tag,
     root: u128,
-    /// The number of received versions that are still being written. The request's disk read starts after these writes.
+    /// The number of versions from the peer's request that are still being written to disk. This node reads the data
+    /// for its response only after these writes.
     left: usize,
     then: Option<Work>,
     /// Whether the peer sent this anti-entropy request for a partition move. If so, this node flushes its store before

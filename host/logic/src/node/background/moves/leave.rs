@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Schedules the delayed deletion of a handed-over partition. If this node regains the partition before the
-    /// deletion, the node fetches only newer writes.
+    /// deletion, the node only needs to fetch the writes that it has missed.
     pub(super) fn moves_retain(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let (now, keep) = (step.now.mono_us, self.limits.move_keep_ms * 1_000);
         // Add up to 25% of jitter per node, so that nodes delete partitions at different times. A deletion keeps the
@@ -135,9 +135,9 @@ impl Node {
         }
     }
 
-    /// Deletes the first handed-over partition that is due, unless a deletion is running. Storage engines rewrite the
-    /// data around deleted keys. Deleting partitions one by one in key order spreads that work and rewrites nothing
-    /// twice.
+    /// Deletes the first handed-over partition whose retention period has ended, unless another deletion is running.
+    /// Storage engines rewrite the data around deleted keys. Deleting partitions one by one in key order spreads that
+    /// work and rewrites nothing twice.
     ///
     /// A leaving node deletes nothing, because its data directory can never join a cluster again.
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
@@ -190,19 +190,20 @@ impl Node {
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // The deletion also removed the partition's stored GC watermark. Run a tombstone purge to store the
+            // Deleting the partition also removed its GC watermark from disk. Run a tombstone purge, which stores the
             // watermark again. Anti-entropy needs the watermark if this node has already regained the partition.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // List the partitions on disk again. A running listing may still include the partition that was just
-            // deleted. Or, while that deletion ran, this node may have lost ownership in more keyspaces.
+            // List the partitions on disk again, for one of two reasons. A running listing may still include the
+            // partition that was just deleted. Or this node may have lost ownership of more keyspaces during the
+            // deletion.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // List the stored partitions again. The listing relies on the digests, so wrong digests may have hidden
-            // records that are still on disk.
+            // List the partitions on disk again. Partitions are found through their digests, so an earlier listing may
+            // have missed records whose digests were wrong.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);

@@ -119,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Reports to the scrubber that all epochs of a partition were compared with another owner.
+    /// Reports to the scrubber that anti-entropy has compared all of a partition's records with another owner.
     pub(crate) fn scrub_compared(&mut self, step: &Step<'_>, partition: PartitionId, owner: NodeId) {
         let (scrubber, context) = self.scrubber(step.now);
         scrubber.compared(&context, partition, owner);

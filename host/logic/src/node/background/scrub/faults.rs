@@ -34,7 +34,7 @@ impl FaultKind {
 pub struct DiskFault {
     /// The bucket with the corrupt data.
     pub place: Place,
-    /// [`crate::index::digest::key_hash`] of the record's engine key; `None` if the record is not known.
+    /// The hash of the record's storage key ([`crate::index::digest::key_hash`]); `None` if the record is not known.
     pub key: Option<u64>,
     pub kind: FaultKind,
     /// When the fault was found, in Unix milliseconds.
@@ -52,7 +52,7 @@ impl Faults {
         self.0.iter()
     }
 
-    /// Adds a fault. Returns false if the same fault is already listed and not restored yet.
+    /// Adds a disk fault to the list. Returns false if the same fault is already listed and still unrepaired.
     pub(super) fn add(&mut self, fault: DiskFault) -> bool {
         let is_same = |known: &DiskFault| DiskFault { found_ms: fault.found_ms, ..*known } == fault;
         if self.0.iter().any(is_same) {

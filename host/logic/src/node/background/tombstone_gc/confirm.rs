@@ -35,8 +35,8 @@ enum Phase {
 /// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The partition's owners must have identical records up to this epoch before its GC watermark can advance. Zero
-    /// until the first comparison starts.
+    /// The epoch to which the partition's GC watermark can advance once the owners have identical records up to that
+    /// epoch. Zero until the first comparison starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
@@ -207,8 +207,8 @@ impl Node {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // If the partition's comparisons restarted while the fsync ran, the fsync does not cover them. Skip that
-            // partition.
+            // Skip a partition whose comparisons restarted during the fsync, because the fsync may not cover the newly
+            // received records.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }
