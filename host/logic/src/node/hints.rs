@@ -75,7 +75,8 @@ pub(crate) enum HintWaiter {
 struct HintQueue {
     pending: HintCount,
     phase: Phase,
-    /// When hint delivery resumes if it is idle, or when the hints in flight time out.
+    /// The next deadline of hint delivery. With hints in flight, it is their timeout. Otherwise delivery resumes at
+    /// this time.
     at: MonoUs,
     /// The last hint that was loaded in the current scan of the owner's stored hints.
     after: Option<HintId>,

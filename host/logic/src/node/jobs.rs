@@ -21,7 +21,7 @@ pub(crate) enum JobFor {
         node: NodeId,
         tag: Tag,
     },
-    /// A watch request that waits until this node has stored versions that it found on other owners.
+    /// A client's request to watch keys. The request waits while this node stores missing versions from other owners.
     Watch(Tag),
     /// An anti-entropy session that this node started, or that it serves for another owner.
     Sync(Tag),
@@ -31,7 +31,8 @@ pub(crate) enum JobFor {
 }
 
 impl JobFor {
-    /// Whether no client waits for the job. Background jobs have their own limits, apart from the limit for clients.
+    /// Whether this is a background job, for which no client waits. Such jobs don't count towards the limit on client
+    /// jobs.
     const fn is_background(self) -> bool {
         matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
     }

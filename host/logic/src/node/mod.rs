@@ -75,8 +75,8 @@ pub use stats::{Cause, HintDropped, Load, Stats};
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     pub me: NodeId,
-    /// A random id for this run of the node's process. The cluster numbers the runs of a node, and uses this id so that
-    /// no two runs get the same number.
+    /// A random id for this run of the node's process. The cluster assigns a sequence number to each run, and tells the
+    /// runs apart by this id.
     pub boot_id: u128,
     pub limits: Limits,
     pub gossip: GossipSettings,
@@ -98,7 +98,7 @@ pub(crate) enum Waiter {
     Item { batch: Tag, item: u32 },
     /// The operation is the quorum read for a request that needs the keyspace's plugin. That request gets the result.
     Plugin(Tag),
-    /// A watch request, for which the operation reads a page of changed keys.
+    /// The operation reads a page of changed keys for a client that watches those keys.
     Watch(Tag),
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
@@ -161,12 +161,12 @@ pub struct Node {
     gossip: GossipSettings,
     /// The seed for all random choices that the node makes.
     seed: u64,
-    /// The latest cluster state from the epoch log: members, keyspaces and the ring.
+    /// The latest cluster state from the Raft log: members, keyspaces and the ring.
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     ring_digests: placement::RingDigests,
-    /// The number that the cluster assigned to this start of the node. Until then the number is zero, and the node
-    /// coordinates no writes.
+    /// The sequence number of this run of the node's process. It is zero until the cluster assigns it, and the node
+    /// coordinates no writes during that time.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
@@ -194,7 +194,7 @@ pub struct Node {
     jobs: Jobs,
     /// The connection state, the clock offset and the feature level of each peer.
     peers: BTreeMap<NodeId, Peer>,
-    /// The failure detector (SWIM gossip). `None` until the cluster has registered this start of the node.
+    /// The failure detector (SWIM gossip). `None` after startup, until this node has registered with the cluster.
     membership: Option<Membership>,
     /// The request ids of recent writes and their outcomes, to deduplicate retries.
     request_ids: RetryCache,
@@ -230,8 +230,8 @@ pub(crate) struct Step<'a> {
 }
 
 impl Node {
-    /// Creates a node without cluster state. The node serves requests once [`Input::Cluster`] brings a ring. It
-    /// coordinates writes once the cluster has registered this start of the node.
+    /// Creates a node without cluster state. The node serves requests once [`Input::Cluster`] brings a ring. The node
+    /// coordinates writes only after it has registered with the cluster, which it does on every start.
     #[must_use]
     pub fn new(options: NodeOptions) -> Self {
         let request_ids = RetryCache::new(options.limits.request_ids_max);

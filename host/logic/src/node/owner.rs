@@ -173,7 +173,7 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // The epoch of a client's write (`fresh`) was already checked, so only the timestamp can be too old. Answer
+        // For a client's write, only the timestamp can be too old, because the epoch was already checked. Answer
         // `StaleTimestamp`, so that the coordinator retries with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
@@ -213,7 +213,7 @@ impl Node {
         self.disk_is_busy() || self.moves.is_dropping(partition, self.state.copies_max(keyspace))
     }
 
-    /// Whether the disk jobs for clients, of this node and of its peers, have reached their limit.
+    /// Whether this node has reached its limit of disk jobs for client requests, whichever node coordinates them.
     pub(crate) fn disk_is_busy(&self) -> bool {
         self.jobs.for_clients() >= self.limits.disk_jobs_max
     }
@@ -235,8 +235,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // A zero counter marks a new write of this node that has no dot yet. The dot allocator needs a clock reading
-        // that is unique to the write. The latest reading is unique, because the clock has just ticked for this write.
+        // A dot with counter zero is a placeholder in a new write of this node. To allocate the real dot, the store
+        // needs a timestamp that is unique to the write. The clock's latest timestamp was just issued for this write.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -273,8 +273,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) superseded: Context,
     /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
     pub(crate) fresh: bool,
-    /// Set once a majority of the replicas has stored the write. The owner then accepts the write even if the stored
-    /// version is newer.
+    /// Whether a majority of the replicas has already stored the write. If so, the owner accepts the write even if the
+    /// stored version is newer.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.

@@ -17,8 +17,8 @@ pub(crate) struct Peer {
     pub(crate) linked: bool,
     /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
     pub(crate) clock_offset_ms: i64,
-    /// Used to detect a jump of the local wall clock. Holds the local wall clock minus the monotonic clock at the
-    /// peer's last message, in milliseconds. `None` before the first message.
+    /// The local wall clock minus the monotonic clock, in milliseconds, when the peer's last message arrived. A later
+    /// change of this difference reveals a jump of the wall clock. `None` before the first message.
     pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,

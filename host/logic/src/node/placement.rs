@@ -3,9 +3,9 @@
 //! While a partition moves, it has old and new owners. A running operation restarts with the current owners if the ring
 //! changes, or if an owner reports a later epoch.
 //!
-//! All nodes in one epoch have the same ring, provided that they apply the epoch log identically. Each request carries
-//! the digest of the sender's ring ([`RingDigest`]). So the first request to or from a diverged node exposes it, and no
-//! quorum combines answers from different rings.
+//! All nodes in one epoch have the same ring, provided that they apply the Raft log identically. Each request carries
+//! the digest of the sender's ring ([`RingDigest`]). So the first request to or from a diverged node exposes that node,
+//! and no quorum combines answers from different rings.
 
 use super::{Kind, Node, Op, Step};
 use crate::cluster::{RingDigest, State};
@@ -105,7 +105,7 @@ impl Node {
         Ok((others, needed, spread))
     }
 
-    /// Restarts a read with the current owners. It gets a new tag, so answers to the earlier attempt are ignored.
+    /// Restarts a read with the current owners. Late answers to the earlier attempt are ignored.
     pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _), includes_deletes) =

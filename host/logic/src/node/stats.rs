@@ -9,7 +9,8 @@ pub struct Stats {
     pub retimestamps: u64,
     /// Requests forwarded to an owner.
     pub forwards: u64,
-    /// Full records that reads fetched because the owners' digests differed, or because an owner returned no record.
+    /// The number of full records that reads had to fetch. A read fetches a record if the owners' digests differ, or if
+    /// an owner returned no record.
     pub records_fetched: u64,
     /// Slow reads that were hedged by asking all owners.
     pub hedges: u64,

@@ -10,11 +10,11 @@ pub struct Rows {
     /// The names of all values, concatenated. A name is a byte string that identifies one value uniquely within the
     /// store.
     pub names: Vec<u8>,
-    /// For each value, the offset at which its identifying name ends in the buffer of concatenated names.
+    /// The offset in `names` at which each name ends. A name identifies one value within the store.
     pub name_ends: Vec<u32>,
     /// The values of all rows, concatenated.
     pub values: Vec<u8>,
-    /// For each row, the offset at which its value ends in the concatenated values.
+    /// The offset at which each value ends in the buffer of concatenated values.
     pub ends: Vec<u32>,
 }
 

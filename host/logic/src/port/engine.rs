@@ -99,7 +99,7 @@ pub trait PluginEngine: Send {
 /// Consecutive entries of a table, as returned by [`PluginEngine::page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The entries that the engine read, in key order. The name of each row holds the entry's key.
+    /// The entries that the storage engine read, in key order. Their keys are in [`Rows::names`].
     pub rows: Rows,
     /// Whether these entries are the last ones of the requested key range.
     pub is_last: bool,

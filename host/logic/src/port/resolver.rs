@@ -57,7 +57,8 @@ pub enum Role {
     /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings
     /// until the reader's next write replaces them.
     ReadMerger,
-    /// A resolver that merges values as soon as a write causes a conflict. Each owner calls it by [`Resolve::merge`].
+    /// A resolver that merges the values of siblings by [`Resolve::merge`]. Each owner runs the resolver as soon as a
+    /// write causes a conflict.
     WriteMerger,
 }
 
@@ -97,7 +98,7 @@ pub struct Columns {
     pub ends: Vec<u32>,
     /// The node id in each version's dot.
     pub nodes: Vec<u64>,
-    /// For each version's dot, the number that identifies one start of the writing node (its incarnation).
+    /// The incarnation in each version's dot. An incarnation identifies one run of the writing node's process.
     pub incarnations: Vec<u64>,
     /// Counter of each version's dot.
     pub counters: Vec<u64>,
@@ -109,7 +110,7 @@ pub struct Columns {
     pub marks: Vec<u8>,
     /// The hash of each version's value.
     pub digests: Vec<u64>,
-    /// Hash of each conflict's key, if known. This column is not passed to the plugin.
+    /// The hash of each conflicting key, if known. The resolver plugin does not receive these hashes.
     pub keys: Vec<u64>,
 }
 
@@ -186,7 +187,7 @@ impl Columns {
 /// A resolver's answer for one conflict.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Keep only the version at this zero-based index among the rows of the conflict.
+    /// Keep only one of the conflicting versions: the one at this zero-based index.
     Keep(u32),
     /// Keep all versions as siblings.
     KeepAll,

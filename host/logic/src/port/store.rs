@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The tables of a store, each with its own key order. A batch may change several tables and is still atomic.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
-    /// Records, keyed by [`crate::model::id::Key::engine_key`]. Values may be large.
+    /// The records, each under its storage key ([`crate::model::id::Key::engine_key`]). Values may be large.
     Records,
     /// The epoch log: Raft entries and votes.
     Log,
@@ -182,7 +182,7 @@ pub struct ReclaimStats {
     pub garbage_bytes: u64,
     /// The number of compactions for deleted data that have ended since the store was opened.
     pub compactions: u64,
-    /// The bytes that compactions for deleted data have returned to the file system.
+    /// The disk space in bytes that was freed by compacting away deleted data.
     pub reclaimed_bytes: u64,
     /// The bytes that the running compaction has processed, and the bytes that it will process in total.
     pub running: Option<(u64, u64)>,
@@ -204,25 +204,26 @@ pub struct ShadowStats {
     /// The name of the second storage engine, which is on trial.
     pub engine: &'static str,
     pub state: ShadowState,
-    /// Why the storage engine on trial stopped. Empty while it runs.
+    /// Why the shadow storage engine (a second engine under evaluation) stopped. Empty while that engine runs.
     pub reason: String,
     /// The number of write batches that the second storage engine, which is on trial, has applied.
     pub batches: u64,
-    /// The number of write batches by which the engine on trial lags behind the primary engine.
+    /// How many write batches the shadow storage engine lags behind the primary engine.
     pub lag: u64,
     /// The size of the write batches that are queued for the second storage engine, which is on trial.
     pub queue_bytes: u64,
-    /// The number of existing entries that were copied from the primary engine to the engine on trial.
+    /// The number of existing entries that were copied from the primary storage engine to the shadow engine.
     pub filled: u64,
-    /// The number of entries compared between the primary engine and the engine on trial, both at the same write batch.
+    /// The number of entries compared between the primary storage engine and the shadow engine. Both engines are read
+    /// as of the same write batch.
     pub compared: u64,
-    /// The number of compared entries that differed between the primary engine and the engine on trial.
+    /// The number of compared entries that differed between the primary storage engine and the shadow engine.
     pub differing: u64,
-    /// Human-readable descriptions of the first entries that differed between the primary engine and the engine on
-    /// trial.
+    /// Human-readable descriptions of the first entries that differed between the primary and the shadow storage
+    /// engine.
     pub samples: Vec<String>,
-    /// Nanoseconds that the primary engine spent writing the batches that the engine on trial also got. Excludes
-    /// fsyncs.
+    /// Nanoseconds that the primary storage engine spent writing, without fsyncs. Counts only the batches that were
+    /// also sent to the shadow engine.
     pub store_write_ns: u64,
     /// Nanoseconds that the second storage engine, which is on trial, spent writing batches. Excludes fsyncs.
     pub write_ns: u64,
@@ -235,13 +236,14 @@ pub struct ShadowStats {
 pub enum ShadowState {
     #[default]
     Opening,
-    /// The existing entries of the primary engine are being copied to the engine on trial.
+    /// The existing entries of the primary storage engine are being copied to the shadow engine.
     Filling,
-    /// The engine on trial has all data except the queued writes, and is being compared with the primary engine.
+    /// The shadow storage engine has all data except the queued writes, and is being compared with the primary engine.
     Following,
-    /// The storage engine on trial could not keep up with the primary engine. It missed writes and has stopped.
+    /// The shadow storage engine could not keep up with the primary engine. The shadow engine missed writes and has
+    /// stopped.
     Behind,
-    /// The second storage engine, which is on trial, has stopped with an error.
+    /// The shadow storage engine (a second engine under evaluation) has stopped with an error.
     Failed,
 }
 
@@ -293,7 +295,7 @@ pub enum FreeSpace {
     Enough,
     /// The disk is so full that client writes are rejected, or soon will be. The engine must reclaim space at any cost.
     Low,
-    /// The remaining disk space is reserved for the Raft log of the cluster state. The node stops if it can't write
-    /// that log. The engine may only reclaim space that needs no copying.
+    /// The disk is almost full, so the storage engine may only reclaim space without copying data. The remaining space
+    /// is reserved for the Raft log, because the node stops if it can't write that log.
     Exhausted,
 }

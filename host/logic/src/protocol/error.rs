@@ -63,7 +63,8 @@ pub enum OpError {
     /// The keyspace's data type rejected the operation or failed. Nothing was written.
     #[error("{error}; nothing was written")]
     Type { error: TypeError },
-    /// The coordinator could not store the write locally, which a causal keyspace requires to allocate the dot.
+    /// The coordinator could not store the write locally. In a causal keyspace, that local write is needed to allocate
+    /// the version's dot.
     #[error(
         "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
          the version. Nothing was written; send the write to another node"
@@ -97,7 +98,7 @@ pub enum OpError {
         runs(.nodes), names(.nodes)
     )]
     NotUpgraded { nodes: Vec<NodeId> },
-    /// The session has already seen a newer version than any owner returned before the deadline.
+    /// A read timed out, because the owners returned only versions older than one that the client has already seen.
     #[error(
         "no owner that answered in time has the version of this key that the session has seen; nothing was changed. \
          Try again when all owners are up, or read an older version without the session token"

@@ -21,7 +21,7 @@ pub enum Input {
     Client { ticket: Ticket, request: Request },
     /// A message from a peer, with the readings of the peer's wall clock and hybrid logical clock.
     Peer { from: NodeId, clock: Clocks, message: Message },
-    /// A peer's clock readings without a message. An idle peer sends them periodically.
+    /// The readings of a peer's clocks. A peer sends them periodically when it has no other message to send.
     Clock { from: NodeId, clock: Clocks },
     /// The feature level that a peer's release supports. See [`crate::cluster::LEVEL`].
     Supports { peer: NodeId, level: u32 },
@@ -33,13 +33,14 @@ pub enum Input {
     Datagram { from: NodeId, incarnation: Incarnation, data: Bytes },
     /// A disk job that the node started has ended.
     Done(Done),
-    /// The new state of the cluster, after the node has applied entries of the epoch log.
+    /// The new cluster state, after this node has applied changes from the Raft log.
     Cluster(Arc<State>),
     /// The time that the node requested by [`crate::node::Node::next_wake`] has come, so its timers must run.
     Tick,
     /// An operator requests immediate anti-entropy of a partition (`None`: all), including the most recent writes.
     Repair { partition: Option<PartitionId> },
-    /// An operator requests a scrub of a partition (`None`: all that this node owns) at once.
+    /// An operator requests an immediate check for corrupt records in a partition (`None`: all of this node's
+    /// partitions).
     Scrub { partition: Option<PartitionId> },
 }
 

@@ -27,7 +27,7 @@ pub enum SyncAsk {
     /// the request carries one digest per slice.
     Sketches {
         range: Range,
-        /// Seeds every hash of the session, so that a hash collision does not recur in the next session.
+        /// The hash seed of this anti-entropy session. Each session has its own seed, so hash collisions do not recur.
         nonce: u64,
         /// For each hash bucket that differs, the digests of its subdivisions (slices).
         sketches: Vec<Sketch>,
@@ -100,7 +100,7 @@ pub enum SyncRefused {
     /// of a later epoch, which can't be separated out.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
-    /// According to the answering node's ring, one of the two nodes does not own the partition.
+    /// The requesting node or the answering node does not own the partition, according to the answering node's ring.
     #[error("one of the two nodes does not own that partition")]
     NotOwner,
     #[error("its store failed")]
@@ -124,8 +124,8 @@ pub struct Sketch {
 /// Anti-entropy divides a hash bucket into at most 2^12 slices. Their digests then take 32 KiB.
 pub const SLICE_BITS_MAX: u8 = 12;
 
-/// One hash for each of an owner's records in a hash bucket. The list covers only the bucket's slices in which the two
-/// owners differ.
+/// The hashes of an owner's records in one hash bucket, for anti-entropy. A bucket is divided into slices. The list
+/// omits the slices on which the two owners agree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
@@ -182,8 +182,8 @@ pub enum Found {
     /// One digest for each slice of the requested hash buckets. Covers as many buckets as fit into one message, and
     /// always at least one bucket.
     Sketches(Vec<Sketch>),
-    /// One hash for each local record, limited to the slices in which this node and the peer differ. The node sends
-    /// these hashes as [`SyncAnswer::Lists`].
+    /// The hashes of the local records, to send to the peer as [`SyncAnswer::Lists`]. They cover only the slices (parts
+    /// of hash buckets) in which this node and the peer differ.
     Lists { lists: Vec<List>, covered: u32 },
     /// The result of comparing records with a peer. `records` are missing on the peer, and `wants` identifies the
     /// records missing on this node. If `more` is set, the comparison continues after the storage key `next`.

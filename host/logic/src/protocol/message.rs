@@ -33,8 +33,8 @@ pub enum Message {
         /// True for a client's write, false for a repair. The owner rejects a client's write if the stored record is
         /// newer.
         fresh: bool,
-        /// Set once a majority has stored this client write, which makes its timestamp final. The owner must then merge
-        /// the write even if the stored record has a later timestamp.
+        /// Whether this client write's timestamp is final, because a majority has stored the write. If so, the owner
+        /// must merge the write even if the stored record has a later timestamp.
         ordered: bool,
         /// A hash of the ring, by which the owner detects that the coordinator has a different ring. The hashed ring is
         /// that of the epoch in `version`.
@@ -44,8 +44,7 @@ pub enum Message {
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
-        /// Set if the written value results from a data type operation: the id of that operation. The owner stores the
-        /// id to recognize retries.
+        /// The id of the CRDT operation that produced the value, if any. The owner stores the id to recognize retries.
         receipt: Option<ReceiptId>,
     },
     /// The coordinator of a retried data type operation asks an owner whether it has already stored that operation. The

@@ -171,7 +171,7 @@ impl Operation {
         }
     }
 
-    /// The keyspace and the partition of the operation. A batch has none.
+    /// The keyspace and the partition that the operation accesses. `None` for a batch, which may span several.
     #[must_use]
     pub fn place(&self, partition_bits: u8) -> Option<(KeyspaceId, PartitionId)> {
         match self.target() {

@@ -104,7 +104,7 @@ impl Node {
             };
             queue.sent.insert(tag, kept);
             self.hints.tags.insert(tag, (owner, to));
-            // This node deletes the hint once it is acknowledged, so the owner must fsync the write first.
+            // The owner must fsync the write before acknowledging, because this node then deletes the hint.
             let (fresh, ordered, ring_digest, durability) = (false, false, RingDigest::default(), Durability::Sync);
             let Hint { key, version, superseded, .. } = hint;
             if to == self.me {
@@ -181,8 +181,8 @@ impl Node {
                 queue.finished.push(kept);
                 self.stats.hints_dropped[HintDropped::Refused as usize] += 1;
             }
-            // Every other refusal is permanent, so drop the hint. A peer never answers `NotApplied`; that variant is
-            // listed only to make the match exhaustive.
+            // These refusals are permanent, so drop the hint. A peer never answers `NotApplied`; that variant is listed
+            // only to make the match exhaustive.
             WriteOutcome::Refused(_)
             | WriteOutcome::StaleTimestamp { .. }
             | WriteOutcome::StaleEpoch { .. }

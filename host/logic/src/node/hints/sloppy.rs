@@ -1,9 +1,9 @@
 //! Sloppy quorums: fallback nodes store a write as a hint for owners that are down (the Dynamo paper, 4.6; DDIA chapter
 //! 5).
 //!
-//! A request must ask for a sloppy quorum. The coordinator chooses the fallback nodes among the reachable members that
-//! do not own the key. The coordinator may be a fallback node too. A hint stored on an owner never counts towards the
-//! quorum, because that owner would count twice.
+//! Sloppy quorums are opt-in for each request. The coordinator chooses the fallback nodes among the reachable members
+//! that do not own the key. The coordinator may be a fallback node too. A hint stored on an owner never counts towards
+//! the quorum, because that owner would count twice.
 
 use super::HintWaiter;
 use crate::cluster::MemberState;
@@ -129,8 +129,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Refuse hints until the cluster has registered this start of the node. Only then does the node know the
-            // minimum timestamp that tombstone GC requires of hints.
+            // Tombstone GC sets a minimum timestamp for hints. After a start, this node does not know that minimum
+            // until the node has registered with the cluster. Refuse hints until then.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }

@@ -50,8 +50,8 @@ impl Node {
         }
     }
 
-    /// Checks that this node may coordinate writes. The cluster must have registered this start of the node, and the
-    /// node's clock must agree with the peers' clocks.
+    /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and
+    /// its clock must agree with the peers' clocks.
     pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
         if self.incarnation.0 == 0 || !self.can_check_clock() {
             return Err(OpError::NotAdmitted);

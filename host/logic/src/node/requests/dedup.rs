@@ -73,8 +73,8 @@ pub(crate) struct DedupOp {
 pub(crate) struct DedupResult {
     /// The fencing timestamp of the retry. The replicas have promised to apply no attempt with an earlier timestamp.
     pub(crate) claim: Hlc,
-    /// Set if a replica has already applied the operation. Holds the dot of the version that the operation produced,
-    /// and the replica's current record.
+    /// The result of an earlier attempt: the dot of the version that it produced, and the current record of the replica
+    /// that applied it. `None` if no replica has applied the operation.
     pub(crate) known: Option<(Dot, Record)>,
     /// The epoch in which the retry began.
     pub(crate) began: Epoch,
@@ -187,8 +187,9 @@ impl Node {
         }
     }
 
-    /// Records when a peer reconnected. This node may have seemed dead until then, so CRDT operations that started
-    /// earlier are treated as possible retries.
+    /// Records when a peer reconnected. Until then this node may have seemed dead, so clients may have retried their
+    /// CRDT operations on other nodes. Operations that started before the reconnect are therefore checked for
+    /// duplicates.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
@@ -263,8 +264,8 @@ impl Node {
         Ok(())
     }
 
-    /// Asks all replicas to fence off earlier attempts of an operation. The fencing timestamp is greater than `above`.
-    /// The request gets a new tag, so answers to earlier requests are ignored.
+    /// Asks all replicas to reject attempts of an operation that are older than a new fencing timestamp. That timestamp
+    /// is greater than `above`. Late answers to earlier fencing requests are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.remove_op(tag) else { return };

@@ -20,7 +20,7 @@ use alloc::collections::BTreeSet;
 pub(crate) enum Route {
     /// This node coordinates the request.
     Local,
-    /// The request is forwarded to an owner of this keyspace and partition.
+    /// This node forwards the request to an owner of the given partition in the given keyspace.
     Forward((KeyspaceId, PartitionId)),
 }
 
@@ -118,7 +118,7 @@ impl Node {
         if is_owner || is_forwarded { Route::Local } else { Route::Forward(span.place()) }
     }
 
-    /// The latest timestamp of a key that the request's session has seen; zero without a session.
+    /// The latest timestamp that the client's session has seen for `key`. Zero if the request has no session token.
     pub(crate) fn session_timestamp(&self, request: &Request, key: &Key) -> Hlc {
         request.session.as_ref().map_or(Hlc::ZERO, |session| session.timestamp_min(&self.state, key))
     }

@@ -212,7 +212,7 @@ impl Node {
         }
     }
 
-    /// Reads the rest of a key range from the current owners. The read gets a new tag, so earlier answers are ignored.
+    /// Reads the rest of a key range from the current owners. Late answers to the previous read are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
         let ((quorum, zones_min), (began_us, _)) = (op.requirements(), op.begun());

@@ -52,8 +52,8 @@ pub(crate) enum PluginCall {
     Merge,
     /// The data type plugin answers this query of a client.
     View(Bytes),
-    /// The local store applies this write to the data type. For a retry, the replicas have already reported on earlier
-    /// attempts.
+    /// The local store applies this action to the key's CRDT state. For a retry, the second field tells whether a
+    /// replica has applied an earlier attempt.
     Apply(ApplyAction, Option<DedupResult>),
 }
 

@@ -30,8 +30,8 @@ impl Node {
     /// Returns the minimum timestamp that a read with a session token must find. This is `timestamp_min`, the latest
     /// timestamp that the session has seen.
     ///
-    /// Returns zero (no minimum) if `timestamp_min` is at or below the GC watermark. No owner is stale up to the
-    /// watermark. Also, the session may have seen a tombstone that has since been purged.
+    /// Returns zero (no minimum) if `timestamp_min` is at or below the tombstone GC watermark. All owners have the
+    /// writes up to that watermark. Also, the session may have seen a tombstone that has since been purged.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -80,8 +80,8 @@ impl Node {
     }
 
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
-        // If this node was declared dead, a partition move may have finished without it. Its data may be stale, so it
-        // must not answer.
+        // A node that was declared dead must not answer reads. A partition may have moved without that node, so the
+        // node's data may be stale.
         let dead = !self.state.has_living(self.me);
         if owner == self.me && (dead || self.store_refuses(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
             self.on_found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));

@@ -75,8 +75,8 @@ impl Node {
         let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
         let partition = key.place(self.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, superseded } in repairs {
-            // Leave versions below the GC watermark to anti-entropy. A read repair could resurrect a deleted version
-            // whose tombstone is already purged.
+            // Skip versions older than the tombstone GC watermark, and leave them to anti-entropy. A read repair could
+            // resurrect a deleted version whose tombstone is already purged.
             versions.retain(|version| !self.is_closed(partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
@@ -120,8 +120,8 @@ impl Node {
         }
     }
 
-    /// Whether another read repair may be sent to `owner`. The owner must be available, and the repairs in flight must
-    /// be below their limits. The new repair may then exceed those limits.
+    /// Whether another read repair may be sent to `owner`. The owner must be available. The number and the size of the
+    /// repairs in flight must be below their limits, not counting the new repair.
     fn may_repair(&self, owner: NodeId) -> bool {
         let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;

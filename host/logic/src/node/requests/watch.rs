@@ -1,9 +1,11 @@
 //! Serves watches: long polls by which clients follow changes of keys ([`crate::protocol::watch`]).
 //!
 //! A watcher follows one owner of a partition. That owner finds changed keys in its change log and reads them from its
-//! own store, so the versions of a key arrive in order. If the log lacks entries, the owner *replays*: it reads all
-//! watched keys from a quorum, and stores the versions that it lacks. It returns the versions newer than the GC
-//! watermark in the watcher's cursor.
+//! own store, so the versions of a key arrive in order.
+//!
+//! If the log lacks entries, the owner *replays*: it reads all watched keys from a quorum, and stores the missing
+//! versions. The watcher's cursor holds a tombstone GC watermark, and a replay returns only versions newer than that
+//! watermark.
 
 mod log;
 
@@ -214,8 +216,8 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // Only anti-entropy may copy versions below the GC watermark. Answer `Busy` for such a version, so that the
-            // watcher retries until anti-entropy has copied it.
+            // A version older than the tombstone GC watermark may have been deleted, so only anti-entropy may copy it.
+            // Answer `Busy`, so that the watcher retries until anti-entropy has run.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -223,8 +225,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Each missing version is a separate write. Attach the record's superseded dots only to the last of these
-            // writes. The dots delete old versions, which must stay until all their replacements are stored.
+            // Each missing version is stored by a separate write. Only the last write deletes the superseded versions,
+            // because they must stay until all their replacements are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }

@@ -193,8 +193,8 @@ impl Node {
         self.call_fallbacks(step, tag);
     }
 
-    /// Creates a version with a timestamp greater than `above`. In a causal keyspace the counter of its dot is zero
-    /// until the local store allocates it.
+    /// Creates a version with a timestamp greater than `above`. In a causal keyspace, the version's dot gets the
+    /// placeholder counter zero. The local store allocates the real counter later.
     fn new_version(
         &mut self,
         step: &Step<'_>,
@@ -303,8 +303,8 @@ impl Node {
         }
     }
 
-    /// Restarts a write in the current epoch, with a timestamp greater than `above`. The write gets a new tag, so
-    /// answers to the earlier attempt are ignored.
+    /// Restarts a write in the current epoch, with a timestamp greater than `above`. Late answers to the earlier
+    /// attempt are ignored.
     ///
     /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
     /// the version keeps its dot, because a client may already have overwritten the earlier attempt. A new dot would

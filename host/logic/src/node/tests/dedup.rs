@@ -51,7 +51,7 @@ fn none() -> WriteOutcome {
     WriteOutcome::DedupAnswer(None)
 }
 
-/// Answers the quorum read of a CRDT operation. Returns what the resulting local write does to the CRDT state.
+/// Answers the quorum read of a CRDT operation. Returns the CRDT action that the node then sends to its local store.
 fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<ApplyAction> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();

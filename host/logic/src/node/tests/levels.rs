@@ -9,7 +9,8 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, formed, key};
 
-/// Returns node 1 of a cluster at feature level 0, node 2, and a get of a key that only node 2 owns.
+/// Creates a cluster of two nodes at feature level 0. Returns node 1, the id of node 2, and a get request. Only node 2
+/// owns the requested key.
 fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
     let owners = |key: &crate::model::id::Key| state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all();

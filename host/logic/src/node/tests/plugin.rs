@@ -228,7 +228,7 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
     for out in in_flight {
         let out = read(&mut solo, &out);
         assert_eq!(reply(&out), Some(quarantined.clone()));
-        // No job may call the plugin. A plain local write is allowed, because read repair may cause one.
+        // The plugin is stopped, so no job may call it. Read repair may still cause a plain local write.
         let asks = |effect: &Effect| {
             matches!(effect, Effect::Disk(Job::Plugin(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
         };

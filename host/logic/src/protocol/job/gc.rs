@@ -28,8 +28,8 @@ pub enum GcWork {
     Flush,
     /// Remove tombstones and expired values.
     Purge(Purge),
-    /// Remove the stored ids that deduplicate retried CRDT operations, if they are too old at `now_ms`. Resume after
-    /// the key `after`, unless it is empty.
+    /// Remove the stored ids that deduplicate retried CRDT operations, if the ids have expired at `now_ms`. The scan
+    /// resumes after the key `after`. An empty key starts a new scan.
     Receipts { now_ms: u64, after: Bytes },
 }
 
@@ -40,8 +40,8 @@ pub struct Purge {
     /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
     /// same writes up to the watermark.
     pub watermark: Watermark,
-    /// The time and the epoch up to which expired values and records of causal keyspaces are purged. `None`: purge only
-    /// last-write-wins tombstones, as earlier releases did.
+    /// The limits of the purge: a time for expired values, and an epoch for the tombstones of causal keyspaces. `None`:
+    /// purge only last-write-wins tombstones, as earlier releases did.
     pub horizon: Option<Horizon>,
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
     /// Scan all records, because the partition's indexes of tombstones and expiring values may be incomplete.
@@ -58,7 +58,7 @@ pub enum GcOutcome {
     Watermarks(Vec<(PartitionId, Watermark)>),
     /// No hint of the requested epoch or earlier is stored.
     Drained {
-        /// The earliest timestamp of the remaining hints, which are all newer than the requested epoch.
+        /// The earliest timestamp among the hints that are still stored.
         least: Option<Hlc>,
     },
     /// A hint from the requested epoch or earlier is still stored. The field is the owner that must receive the hint.
@@ -67,7 +67,8 @@ pub enum GcOutcome {
     Purged {
         /// The number of tombstone records that this disk job removed.
         removed: u64,
-        /// The key after which the next step resumes. `None`: the purge is complete, and that is recorded on disk.
+        /// The key after which the purge resumes. `None`: the purge is complete, and its completion is recorded on
+        /// disk.
         next: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.

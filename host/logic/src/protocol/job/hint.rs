@@ -74,7 +74,7 @@ pub enum HintOutcome {
     Counted(BTreeMap<NodeId, HintCount>),
     /// The hint was stored, or the hints were removed.
     Done,
-    /// The next batch of stored hints for an owner. If it has neither intact nor damaged hints, no hints are left.
+    /// The next batch of stored hints for an owner. An empty batch means that no hints are left.
     Loaded {
         /// The hints that were read, sorted by id.
         hints: Vec<Hint>,

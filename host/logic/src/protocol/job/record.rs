@@ -21,10 +21,11 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// `Some` if the job must allocate a dot for the new version. The value is the current hybrid logical clock, which
-    /// the dot allocator ([`crate::index::dots`]) needs.
+    /// Asks the job to allocate a dot for the new version. Holds the current hybrid logical clock, which the dot
+    /// allocator ([`crate::index::dots`]) needs.
     pub allocate_dot: Option<u64>,
-    /// Set for a client's write, as opposed to a repair. Such a write is rejected if the stored version is newer.
+    /// Whether to reject the write if the stored version is newer. This applies to clients' writes, and never to
+    /// repairs.
     pub fresh: bool,
     /// The durability that must be reached before the job is done.
     pub durability: Durability,
@@ -71,7 +72,7 @@ pub struct Apply {
 }
 
 impl Apply {
-    /// Creates a write to a data type from `action` alone. All other fields are empty or zero.
+    /// Creates a CRDT write that performs the given action. All other fields are empty or zero.
     #[must_use]
     pub const fn new(action: ApplyAction) -> Self {
         Self { seen: Vec::new(), action, connection: 0, wall_ms: 0, keeps_expiry: false, with_lineage: false }

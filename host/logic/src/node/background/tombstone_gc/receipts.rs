@@ -8,12 +8,12 @@ use crate::node::{Node, Step};
 use crate::protocol::job::{GcOutcome, GcWork};
 use bytes::Bytes;
 
-/// The shortest pause between two scans for expired deduplication receipts.
+/// The shortest pause between two scans for expired receipts (stored ids that deduplicate CRDT operations).
 const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
 
 impl Node {
-    /// Starts a scan for expired deduplication receipts if one is due. The scan needs no timer, because each new epoch
-    /// triggers this call.
+    /// Starts a scan for expired receipts (stored ids that deduplicate CRDT operations), if a scan is due. No timer is
+    /// needed, because each new epoch triggers this call.
     pub(super) fn expire_receipts(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if *self.gc.receipts_at.get_or_insert(now + PAUSE_US) <= now {
@@ -23,8 +23,8 @@ impl Node {
 
     fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
         self.gc.receipts_at = Some(IN_PROGRESS);
-        // Deduplication receipts carry hybrid clock timestamps, which may be ahead of the wall clock. So measure their
-        // age against the later of the two clocks.
+        // The stored operation ids carry hybrid clock timestamps, which may be ahead of the wall clock. So measure the
+        // age of these ids against the later of the two clocks.
         let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }
