@@ -404,7 +404,7 @@ pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
     WriteOutcome::DotAllocated(crate::index::dots::Allocated { counter, skipped: 0 })
 }
 
-/// The outcome of the local write `job` to a data type, in which the plugin returned `state`.
+/// Builds the outcome of applying the CRDT write `job` locally. `state` is the new CRDT state.
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
     let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
     let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version });
@@ -434,7 +434,7 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
 
 /// The state of a formed cluster of the nodes 1 to `nodes`. Its test keyspaces have the given N, R and W.
 ///
-/// Node `i` has boot id `i` and incarnation `i`.
+/// For node `i`, both the boot id (the id of its latest start) and the incarnation (the number of that start) are `i`.
 pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
     let member = |i: u64| Member {
         directory: u128::from(i),

@@ -1,5 +1,5 @@
 //! Pages of records, the unit in which ranges and scans are read. A page has records of one keyspace and one partition,
-//! in the order of their engine keys.
+//! in the order of their storage keys.
 //!
 //! The coordinator reads a page from its own disk, and sends the other owners a fingerprint of each record. Those
 //! owners return only the records that differ. So a value on which the owners agree is sent only to the client.
@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// A range of [engine keys](Key::engine_key) within one partition, restricted to one keyspace.
+/// A range of [storage keys](Key::engine_key) within one partition, restricted to one keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
     pub keyspace: KeyspaceId,
@@ -58,7 +58,7 @@ impl Span {
         self.start >= self.end
     }
 
-    /// Whether the engine key is within this key range and belongs to the range's keyspace.
+    /// Whether a record's storage key is within this key range and belongs to the range's keyspace.
     #[must_use]
     pub fn contains(&self, engine_key: &[u8]) -> bool {
         let keyspace = engine_key.get(4..8).is_some_and(|bytes| bytes == self.keyspace.0.to_be_bytes());
@@ -89,7 +89,7 @@ impl Span {
     }
 }
 
-/// The offset in an engine key at which the partition key ends and the sort key begins.
+/// The offset in a record's storage key at which the partition key ends and the sort key begins.
 #[must_use]
 pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
     // In an engine key, the bytes 00 01 terminate the partition key. A 00 byte within the partition key is escaped as
@@ -98,13 +98,13 @@ pub fn partition_key_end(engine_key: &[u8]) -> Option<usize> {
     Some(8 + engine_key.get(8..)?.windows(2).position(ends)? + 2)
 }
 
-/// The exclusive upper bound of all engine keys that have the same partition key as `engine_key`.
+/// The exclusive upper bound of all storage keys that have the same partition key as `engine_key`.
 #[must_use]
 pub fn after_partition_key(engine_key: &[u8]) -> Option<Bytes> {
     partition_key_end(engine_key).map(|end| prefix_end(&engine_key[..end]))
 }
 
-/// Returns the exclusive upper bound for a scan of the engine keys that start with `prefix`. The last byte of `prefix`
+/// Returns the exclusive upper bound for a scan of the storage keys that start with `prefix`. The last byte of `prefix`
 /// must be the terminator of a partition key.
 fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
@@ -184,7 +184,7 @@ pub struct PageAsk {
     /// The [`fingerprint`] of each record that the coordinator already has, in reading order. The owner does not send
     /// these records back.
     pub known: Vec<u64>,
-    /// If set, the read covers only the engine keys in this sorted list. An absent key yields an empty record. Only
+    /// If set, the read covers only the storage keys in this sorted list. An absent key yields an empty record. Only
     /// reads of the local store may set this field.
     pub only: Option<Vec<Bytes>>,
     /// Whether the page belongs to a scan, and so is read with low priority.
@@ -264,7 +264,7 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // Appending a zero byte gives a different partition key. Its engine key must be outside the original
+            // Appending a zero byte gives a different partition key. The new storage key must be outside the original
             // partition key's range: either in another hash bucket, or at or after the end of that range.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }

@@ -27,7 +27,7 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 /// What one client has read and written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Session {
-    /// The keys that the session tracks, the least recently used first.
+    /// The latest timestamp that the client saw for each recently used key, the least recently used key first.
     entries: Vec<Entry>,
     /// An upper bound on the timestamps of written keys that the session has stopped tracking.
     evicted: u32,
@@ -98,8 +98,8 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // If the keyspace's R is large enough, return `None`, which selects R. Unlike a fixed quorum, R adapts when N
-        // changes.
+        // If the keyspace's R is at least the required read quorum, return `None`, which selects R. Unlike a fixed
+        // quorum, R adapts when N changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 

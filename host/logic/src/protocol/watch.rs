@@ -16,8 +16,9 @@ pub struct Poll {
     pub show: Show,
     /// The position up to which the watcher has received changes.
     pub cursor: Cursor,
-    /// If true, the poll only waits for changes and returns no data. If false, the poll returns the changes at once. A
-    /// watcher can thus wait on many partitions, but buffer data from only a few.
+    /// Whether the watcher wants only a notification of changes. If true, the owner waits for a change and returns no
+    /// data. If false, the owner returns the changes at once. A watcher can thus wait on many partitions, but buffer
+    /// data from only a few.
     pub waits: bool,
 }
 
@@ -28,9 +29,9 @@ pub struct Cursor {
     /// The point in history from which the watcher may have missed changes. If the watcher switches to another owner,
     /// the new owner must send all later changes.
     pub since: Since,
-    /// The change log that the watcher follows. `None`: the watcher has not polled yet.
+    /// The watcher's position in an owner's list of recently written keys. `None` before the watcher's first request.
     pub source: Option<Source>,
-    /// The progress of an unfinished read of changes that spans several pages.
+    /// Where to continue if the owner has sent the watcher only some pages of the changed keys.
     pub pass: Option<Pass>,
 }
 
@@ -69,21 +70,20 @@ pub struct Source {
     /// Identifies the owner's current process. A restart changes this number, and discards the owner's in-memory change
     /// log.
     pub incarnation: Incarnation,
-    /// The first entry of the change log that the watcher has not received.
+    /// The watcher's position in the owner's list of recently written keys: the first entry not yet received.
     pub position: u64,
 }
 
-/// The progress of sending changed keys to a watcher over several pages. The keys are sent in the order of their engine
-/// keys.
+/// The progress of sending changed keys to a watcher over several pages. The keys are sent in storage order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Pass {
-    /// The engine key at which the next page starts.
+    /// The storage key at which the next page starts.
     pub from: Vec<u8>,
-    /// The position in the owner's change log at which this read stops (exclusive). If `None`, the owner finds the
-    /// changes by scanning its store instead.
+    /// The end (exclusive) of the changes to send, as a position in the owner's list of recently written keys. If
+    /// `None`, the owner finds the changes by scanning its store instead.
     pub upto: Option<u64>,
-    /// The point in history up to which the watcher is up to date after the last page of changes. It then becomes the
-    /// new [`Cursor::since`].
+    /// The point in history that the watcher reaches with the last page of changes. This point then replaces
+    /// [`Cursor::since`].
     pub then: Since,
 }
 

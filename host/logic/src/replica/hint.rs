@@ -51,7 +51,7 @@ impl HintId {
         out.into()
     }
 
-    /// Decodes an engine key. Returns `None` if the bytes are not the key of a hint.
+    /// Decodes a hint's id from its storage key. Returns `None` if the bytes are not the key of a hint.
     #[must_use]
     pub fn from_engine_key(mut bytes: &[u8]) -> Option<Self> {
         if bytes.len() != KEY_BYTES {
@@ -176,7 +176,8 @@ fn flush(store: &dyn Store, waiting: &mut Waiting<'_>, outcomes: &mut Vec<HintOu
     let Err(error) = store.apply(batch, if sync { Durability::Sync } else { Durability::Os }) else {
         return outcomes.extend(jobs.iter().map(|_| HintOutcome::Done));
     };
-    // On a full disk, retry the deletes alone. They free space, so new hints must not block them.
+    // If the disk is full, retry only the batch's deletions of hints. Deletions free space, so new hints must not block
+    // them.
     let is_removed = matches!(error, StoreError::Full(_)) && {
         let dropped = |work: &&HintWork| if let HintWork::Drop(ids) = work { ids.clone() } else { Vec::new() };
         let removals: Batch = jobs.iter().flat_map(dropped).map(|id| removal(&id)).collect();

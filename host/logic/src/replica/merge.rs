@@ -111,7 +111,7 @@ pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, 
     (outcomes, stats)
 }
 
-/// Like [`merge_writes`], but also returns the resolved conflicts, so that resolvers on trial can repeat them.
+/// Like [`merge_writes`], but also returns the resolved conflicts, so that candidate resolvers can be tested on them.
 pub fn merge_writes_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
@@ -352,7 +352,7 @@ impl Slot {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
             Err(at) => self.candidates.insert(at, candidate),
-            // The coordinator gave the write a new timestamp, and kept its dot.
+            // The same write arrived again with a later timestamp from its coordinator. Keep the later copy.
             Ok(at) if self.candidates[at].row.written < candidate.row.written => self.candidates[at] = candidate,
             Ok(at) if replaces && Row { superseded: 0, ..self.candidates[at].row } != candidate.row => {
                 self.candidates[at] = candidate;

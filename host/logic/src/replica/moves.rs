@@ -241,8 +241,8 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // Tell the dot allocator not to trust the dot counters in stored records. Another owner may later send back an old
-    // copy of a deleted record, which lacks this node's latest dots.
+    // Tell the dot allocator not to continue from the dot counters in stored records. Another owner may later send back
+    // an old copy of a deleted record. Counting on from that copy could reuse a dot.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);

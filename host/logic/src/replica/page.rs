@@ -67,8 +67,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// Returns the next engine key at which the requested keyspace may have records, so that a scan can seek there. `met`
-/// is the key of another keyspace that the scan has just reached.
+/// Returns the next storage key at which the requested keyspace may have records, so that a scan can seek there. `met`
+/// is the key that the scan has just reached, and belongs to another keyspace.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -80,8 +80,8 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// Maps the coordinator's record fingerprints to their positions in its request. A fingerprint is removed when the
-    /// scan finds the matching record.
+    /// The fingerprints of the records that the coordinator already has, each with its index in the coordinator's list.
+    /// A fingerprint is removed when this owner finds the matching record in its store.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,

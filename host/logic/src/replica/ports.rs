@@ -28,13 +28,13 @@ pub struct Ports<'a> {
 
 /// A cache of record metadata, shared by the writer thread and the threads that serve digest reads.
 pub trait MetaCache: Send + Sync {
-    /// The metadata of the record with this engine key, if it is cached.
+    /// Returns a record's metadata, if it is cached. `key` is the record's storage key.
     fn get(&self, key: &[u8]) -> Option<RecordMeta>;
 
     /// Caches the metadata of a record. The cache may evict other entries.
     fn put(&self, key: &[u8], meta: RecordMeta);
 
-    /// Removes the cached metadata of the record with this engine key.
+    /// Removes a record's metadata from the cache. `key` is the record's storage key.
     fn forget(&self, key: &[u8]);
 
     fn clear(&self);

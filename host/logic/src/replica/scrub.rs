@@ -30,11 +30,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The key prefix in [`Table::Digests`] under which damaged records are kept for analysis. The engine key follows it.
+/// The key prefix in [`Table::Digests`] under which damaged records are kept for analysis. The record's storage key
+/// follows the prefix.
 pub const QUARANTINE: &[u8] = &[0x80];
 
-/// The key prefix of scrub's markers in [`Table::Digests`]. A marker means that a restored record still needs a
-/// comparison with the other owners. The marker's key ends with the record's engine key, and its value is empty.
+/// The key prefix of scrub's markers in [`Table::Digests`]. A marker means that a restored record has not yet been
+/// compared with the other owners' copies. The marker's key ends with the record's storage key, and the marker's value
+/// is empty.
 const UNSURE: u8 = 6;
 
 /// The maximum number of damaged records that scrub reports for a bucket at once. The next scrub finds the rest.

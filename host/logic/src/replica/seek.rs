@@ -1,6 +1,6 @@
 //! Finds the records of selected keyspaces with a skip scan.
 //!
-//! Engine keys are ordered by partition, bucket and keyspace, so keyspaces are interleaved. A skip scan seeks from
+//! Stored records are ordered by partition, bucket and keyspace, so keyspaces are interleaved. A skip scan seeks from
 //! bucket to bucket, and does not read the other keyspaces in between.
 
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -9,18 +9,18 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Reads the first 8 bytes of an engine key as one number. These bytes hold the partition, the hash bucket and the
-/// keyspace id.
+/// Reads the first 8 bytes of a record's storage key as one number. These bytes hold the partition, the hash bucket and
+/// the keyspace id.
 pub(crate) fn prefix_of(engine_key: &[u8]) -> Option<u64> {
     engine_key.first_chunk().map(|prefix| u64::from_be_bytes(*prefix))
 }
 
-/// Extracts the keyspace id from the first 8 bytes of an engine key.
+/// Extracts the keyspace id from the first 8 bytes of a record's storage key.
 pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Returns the engine key at which the next wanted keyspace may have records, so that a scan can seek there.
+/// Returns the storage key at which the next wanted keyspace may have records, so that a scan can seek there.
 ///
 /// `prefix` holds the partition, bucket and keyspace at which the scan stands. The callback `first(id)` returns the
 /// lowest wanted keyspace id that is at least `id`.

@@ -21,7 +21,8 @@ pub use typed::Called;
 
 mod typed;
 
-/// The maximum number of example conflicts that are kept for one keyspace's shadow plugin. The oldest are evicted.
+/// The maximum number of example conflicts that are kept per keyspace when a candidate plugin is tested. The oldest
+/// examples are evicted.
 pub const SAMPLES_MAX: usize = 16;
 /// The maximum number of example conflicts that are kept for all keyspaces together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
@@ -34,7 +35,7 @@ pub const SAMPLE_BYTES_MAX: usize = 64;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trial {
     pub keyspace: KeyspaceId,
-    /// The keyspace's active plugin, and the shadow plugin that is compared with it.
+    /// The keyspace's active plugin, and the candidate plugin that is tested against it.
     pub shadow: Shadow,
     resolved: Resolved,
 }
@@ -49,16 +50,16 @@ enum Resolved {
     DataType { key: Key, called: Called },
 }
 
-/// How a shadow plugin's results compared with those of the active plugin, for the conflicts of one [`Trial`].
+/// The result of testing a candidate plugin against the active plugin, on the conflicts of one [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
     /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
+    /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// The latest conflicts that the shadow plugin resolved differently from the active plugin.
+    /// The latest conflicts that the candidate plugin resolved differently from the active plugin.
     pub samples: Vec<Sample>,
-    /// The shadow plugin's error, if the call to the plugin failed. All conflicts in that call then count as failed.
+    /// The error, if the call to the candidate plugin failed. All conflicts in that call then count as failed.
     pub failure: Option<ResolveError>,
 }
 
@@ -66,8 +67,8 @@ pub struct Findings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub key: Key,
-    /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. Versions on which the plugins disagree have
-    /// priority.
+    /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. A version has priority if the active resolver and
+    /// the candidate resolver disagree on it.
     pub versions: Vec<SampleVersion>,
     /// The number of versions in the conflict, including those that this example omits.
     pub versions_all: usize,
@@ -79,7 +80,7 @@ pub struct Sample {
     pub at_ms: u64,
 }
 
-/// The metadata of a conflicting version, and whether the active and the shadow resolver keep it.
+/// The metadata of a conflicting version, and whether the active resolver and the candidate resolver keep the version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SampleVersion {
     pub dot: Dot,
@@ -111,13 +112,13 @@ fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> 
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
 
-/// Collects the conflicts of one commit that shadow plugins should resolve for comparison.
+/// Collects the conflicts of one commit, so that candidate plugins can be tested on them.
 #[derive(Debug)]
 pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// The recorded calls to value resolvers and data types, which shadow plugins will repeat. Each entry is one
-    /// conflict.
+    /// The recorded calls to value resolvers and data types, one per conflict. Candidate plugins repeat these calls as
+    /// a test.
     by_value: Vec<Trial>,
 }
 
@@ -164,8 +165,8 @@ impl<'a> TrialCollector<'a> {
 }
 
 impl Trial {
-    /// Captures the siblings and the result of a value resolver's merge, so that a shadow plugin can repeat the merge.
-    /// Returns `None` if the keyspace has no running shadow plugin.
+    /// Captures the siblings and the result of a value resolver's merge, so that a candidate resolver can repeat the
+    /// merge as a test. Returns `None` if the keyspace is not testing a candidate.
     #[must_use]
     pub fn by_value(
         shadows: &Shadows,
@@ -188,7 +189,8 @@ impl Trial {
         }
     }
 
-    /// The approximate memory, in bytes, that these conflicts take while they wait for the shadow plugin.
+    /// The approximate memory, in bytes, that these conflicts take while they are queued for testing a candidate
+    /// plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
@@ -205,7 +207,8 @@ impl Trial {
         }
     }
 
-    /// The last of the saved conflicts, with the active resolver's verdict. `None` if the plugin is a data type.
+    /// Returns this trial's last conflict, with the active resolver's verdict. Returns `None` if the trial tests a data
+    /// type instead of a resolver.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {
@@ -218,7 +221,7 @@ impl Trial {
         }
     }
 
-    /// Runs the shadow plugin, and compares its results with those of the active plugin.
+    /// Runs the candidate plugin on the recorded conflicts, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
         let found = match &self.resolved {
@@ -340,33 +343,33 @@ impl SampleValue {
     }
 }
 
-/// The results of comparing shadow plugins with active plugins since this process started, by keyspace.
+/// The results of testing candidate plugins against active plugins since this process started, by keyspace.
 #[derive(Clone, Debug, Default)]
 pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
 
-/// The accumulated results of comparing one keyspace's shadow plugin with its active plugin.
+/// The accumulated results of testing a candidate plugin against one keyspace's active plugin.
 #[derive(Clone, Debug)]
 pub struct TrialReport {
-    /// The keyspace's active plugin, and the shadow plugin that is compared with it.
+    /// The keyspace's active plugin, and the candidate plugin that is tested against it.
     pub shadow: Shadow,
     pub stats: TrialStats,
     /// The shadow plugin's most recent error.
     pub failure: Option<String>,
-    /// Conflicts that the active and the shadow plugin resolved differently, oldest first.
+    /// Conflicts that the candidate plugin resolved differently from the active plugin, oldest first.
     pub samples: VecDeque<Sample>,
 }
 
-/// Counts a keyspace's conflicts by how its shadow plugin handled them.
+/// The statistics of testing a candidate plugin on a keyspace's conflicts: the number of conflicts with each outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrialStats {
     /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
+    /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
     pub differs: u64,
     /// The number of conflicts on which the shadow plugin failed.
     pub failures: u64,
-    /// The number of conflicts that were not passed to the shadow plugin. Either the queue of conflicts was full, the
-    /// plugin had just failed, or this node lacks the plugin.
+    /// The number of conflicts on which the candidate plugin was not tested. Either the queue of conflicts was full,
+    /// the candidate had just failed, or this node lacks the candidate.
     pub dropped: u64,
 }
 
@@ -403,7 +406,7 @@ impl TrialLog {
         self.evict_samples();
     }
 
-    /// Counts conflicts that were skipped without running the shadow plugin.
+    /// Counts the conflicts of `trial` as skipped: the candidate plugin was not tested on them.
     pub fn record_dropped(&mut self, trial: &Trial) {
         if let Some(report) = self.report(trial) {
             report.stats.dropped += trial.conflicts();

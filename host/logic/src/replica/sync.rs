@@ -118,20 +118,20 @@ pub struct Session {
     /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
     /// sent all records that the peer lacks in that bucket.
     lists: Vec<List>,
-    /// The engine key up to which this node has sent the records that the peer lacks. `None` until this node has
+    /// The storage key up to which this node has sent the records that the peer lacks. `None` until this node has
     /// compared the peer's fingerprints with the local records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
-    /// The progress of fetching: the peer has delivered the requested records up to this engine key.
+    /// The storage key up to which the peer has delivered the records that this node requested.
     received_upto: Bytes,
     /// Whether the peer has omitted merged records from an answer because of the message size limit. A merged record is
     /// the peer's result of merging a record from this node with its own copy.
     truncated: bool,
-    /// How many times each hash bucket was queued for another comparison. That happens when a record changes on the
-    /// peer before this node has fetched the record.
+    /// How many times anti-entropy has queued each hash bucket again. A bucket is queued again if a record changes on
+    /// the peer before this node has fetched the record.
     replaced: BTreeMap<u16, u8>,
-    /// The cluster has 2^`partition_bits` partitions. Needed to compute engine keys.
+    /// The cluster has 2^`partition_bits` partitions. Needed to compute the storage keys of records.
     partition_bits: u8,
     stats: SessionStats,
     /// Whether this session only sends records, and merges none from the peer.
@@ -160,7 +160,7 @@ struct Bulk {
     push: VecDeque<u16>,
     /// Buckets to fetch, in ascending order.
     pull: VecDeque<u16>,
-    /// If a bucket is partly transferred: the engine key after which the transfer resumes.
+    /// The storage key after which the transfer of a partly transferred hash bucket resumes.
     after: Bytes,
 }
 
@@ -173,7 +173,7 @@ impl Bulk {
     }
 
     /// Removes the fully transferred buckets from the push or pull queue. If `more` is set, the transfer resumes after
-    /// the engine key `next`.
+    /// the storage key `next`.
     fn advance(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
@@ -404,7 +404,7 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Records that this node has sent its records up to the engine key `next`. Discards the peer's fingerprints for
+    /// Notes that this node has sent its records up to the storage key `next`. Discards the peer's fingerprints for
     /// each hash bucket that is completely sent.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
@@ -430,7 +430,7 @@ impl Session {
     }
 
     /// Removes the received `records` from `wants`, the per-bucket lists of records that this node lacks. The last
-    /// request covered the first `asked` lists. The peer's answer ends at the engine key `next`.
+    /// request covered the first `asked` lists. The peer's answer ends at the storage key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -444,9 +444,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // The peer skips a requested record if the record has changed since the comparison. Compare the buckets of
-        // skipped records again if the partition is moving, because a move needs every record. Also compare them again
-        // if the peer has truncated an answer.
+        // The peer skips a requested record that has changed since the peer sent its fingerprint. Compare the buckets
+        // of skipped records again if the partition is moving, because a move needs every record. Also compare those
+        // buckets again if the peer has truncated an answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {

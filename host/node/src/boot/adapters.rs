@@ -113,7 +113,8 @@ fn load(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Ope
     sandbox.adapter(&source, &config).with_context(|| format!("can't start the storage adapter {name}"))
 }
 
-/// The options of the shadow engine, a second engine on trial. It receives values as the store's adapters encode them.
+/// Returns the options of the shadow engine, a second storage engine that is tested beside the real one. The shadow
+/// engine receives values after the storage adapters have encoded them.
 fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
     let opened = load(sandbox, link, storage)?;
     let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {

@@ -48,7 +48,7 @@ impl Base {
     }
 }
 
-/// The content of the version that a write to a data type creates.
+/// The content of the new version that results from a CRDT write.
 struct Content {
     /// `None` for a tombstone.
     state: Option<Bytes>,
@@ -112,8 +112,8 @@ impl Slot {
         };
         let dot = Dot { node, incarnation, counter };
         let action = match (&apply.action, known) {
-            // This node applied the write earlier, but the stored record lacks the result. So the local disk has lost
-            // data.
+            // This node applied the retried write earlier, but the write is missing from the stored record. So the
+            // local disk has lost data.
             (ApplyAction::Rewrite(dot), _)
                 if !superseded.covers(*dot) || base.states.is_empty() && base.lineage.cutoff == Hlc::ZERO =>
             {
@@ -144,8 +144,8 @@ impl Slot {
         WriteOutcome::Applied { version: Box::new(version), superseded, reply }
     }
 
-    /// Computes the content of the version that a write to a data type creates. Calls the data type plugin, unless the
-    /// new version is a tombstone.
+    /// Computes the content of the new version for a CRDT write. Calls the data type plugin, unless the new version is
+    /// a tombstone.
     fn content(
         &self,
         (job, apply, action): (&WriteJob, &Apply, &ApplyAction),
@@ -214,8 +214,8 @@ impl Slot {
     /// Collects the versions to which a write is applied. They come from the local record and from the coordinator's
     /// quorum read.
     ///
-    /// Versions that either source has superseded are omitted. A version that the quorum read returned does not count
-    /// as superseded by that read, although the read's causal context covers it.
+    /// A version is omitted if either source has superseded it. The quorum read supersedes the versions that its causal
+    /// context covers, except for the versions that the read returned.
     fn inputs(&self, mut held: Vec<Version>, job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Version> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));

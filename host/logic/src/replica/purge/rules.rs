@@ -48,9 +48,9 @@ impl<'a> Rules<'a> {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
-            // Without a purge horizon (an agreed time and epoch), another owner may run an older release that can't
-            // purge this record. So keep the record. The first purge with a horizon scans the whole partition, and
-            // finds the record again.
+            // Keep the record until the cluster has agreed on a purge horizon (a time and an epoch up to which to
+            // purge). Until then, another owner may run an older release that can't purge this record. The first purge
+            // with a horizon scans the whole partition, and finds the record again.
             (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
         }
     }

@@ -11,8 +11,8 @@ fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
     Shadow { active, candidate, runs: true }
 }
 
-/// Builds the input for a shadow resolver: `conflicts` conflicts with `versions` versions each. In each conflict, the
-/// active resolver kept the last version.
+/// Builds the input for testing a candidate resolver: `conflicts` conflicts with `versions` versions each. In each
+/// conflict, the active resolver kept the last version.
 fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
     let (mut columns, mut keys, mut verdicts) = (Columns::default(), Vec::new(), Vec::new());
     for i in 0..conflicts {
@@ -105,7 +105,7 @@ fn merges_differ_only_if_clients_would_read_different_values() {
     let run = |merged: Merged, rules: FakeResolver| {
         Trial::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
-    // Both resolvers, active and shadow, merge the siblings into the value "aab". So the trial reports no difference.
+    // The active resolver and the candidate both merge the siblings into "aab", so no difference is reported.
     assert_eq!(run(Merged::Value("aab".into()), FakeResolver::Work), Findings { conflicts: 1, ..Findings::default() });
     let findings = run(Merged::Kept(vec![0, 1]), FakeResolver::Work);
     let sample = &findings.samples[0];

@@ -11,8 +11,8 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A recorded call to a keyspace's active data type plugin: the input and the result. A shadow plugin repeats the call
-/// for comparison.
+/// A recorded call to a keyspace's active data type plugin: the input and the result. A candidate plugin repeats the
+/// call as a test.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called {
     /// A call that applied a client's operation to a key's CRDT state.
@@ -49,8 +49,8 @@ impl Called {
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {
-    /// Captures a call to the active data type plugin, so that a shadow plugin can repeat the call. Returns `None` if
-    /// the keyspace has no running shadow plugin.
+    /// Captures a call to the active data type plugin, so that a candidate plugin can repeat the call as a test.
+    /// Returns `None` if the keyspace is not testing a candidate.
     #[must_use]
     pub fn by_type(
         shadows: &Shadows,

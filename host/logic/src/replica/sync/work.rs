@@ -86,12 +86,13 @@ impl Seen<'_> {
 }
 
 impl Scan<'_> {
-    /// Visits the records of a bucket that have a version in the compared epochs. Skips damaged records.
+    /// Visits the records of a hash bucket. A record is visited only if one of its versions was written in the epochs
+    /// that this anti-entropy session covers. Skips damaged records.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
 
-    /// Visits the records of consecutive buckets, starting after the engine key `after`. Filters the records as
+    /// Visits the records of consecutive buckets, starting after the storage key `after`. Filters the records as
     /// [`Self::bucket`] does.
     fn span(
         self,
@@ -124,7 +125,8 @@ impl Scan<'_> {
         record.versions().iter().any(|version| age.spans(version.epoch, epoch))
     }
 
-    /// Whether both owners in this anti-entropy session replicate the keyspace of `engine_key`.
+    /// Whether both owners in this anti-entropy session replicate a record's keyspace. `engine_key` is the record's
+    /// storage key.
     fn is_shared(self, engine_key: &[u8]) -> bool {
         let copies = Key::from_engine_key(engine_key).and_then(|key| self.ports.digests.copies(key.keyspace));
         copies.is_some_and(|copies| copies >= self.range.copies_min)

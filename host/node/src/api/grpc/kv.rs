@@ -69,8 +69,8 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Unread responses have a memory limit. Reserve memory only to check that this reply fits. The gRPC response
-        // body makes its own reservation before this task yields.
+        // Check that this reply fits into the memory limit for responses that clients have not read yet. The
+        // reservation can be dropped at once: the gRPC response body reserves the memory again before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }

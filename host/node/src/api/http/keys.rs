@@ -159,8 +159,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Unread responses have a memory limit. Reserve memory only to check that this reply fits. The HTTP response body
-    // makes its own reservation before this task yields.
+    // Check that this reply fits into the memory limit for responses that clients have not read yet. The reservation
+    // can be dropped at once: the HTTP response body reserves the memory again before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

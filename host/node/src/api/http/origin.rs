@@ -20,7 +20,7 @@ const SEC_FETCH_SITE: &str = "sec-fetch-site";
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
     <p>This address writes a value. Nothing was written yet.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";
-/// Prevents clickjacking: other pages may not embed the confirmation page.
+/// Prevents clickjacking: other pages may not embed the page on which a user confirms a write.
 const NO_FRAMES: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-frame-options"), HeaderValue::from_static("DENY"));
 

@@ -87,8 +87,8 @@ pub struct Node {
     pub zone: String,
     /// The node's share of the data, relative to other nodes. The default is 100.
     pub weight: u32,
-    /// Threads that serve requests. One is fastest where several nodes share few cores (docs/design/architecture.md,
-    /// Threads).
+    /// The number of threads that serve requests. A single thread is fastest if several nodes share few cores (see
+    /// "Threads" in docs/design/architecture.md).
     pub workers: usize,
     /// The limit of the process's resident memory. Zero derives it from the container's limit. See
     /// [`crate::os::memory`].
@@ -265,7 +265,7 @@ pub struct Storage {
     /// The rate limit of the compactions that free the space of deleted data. A full disk lifts the limit.
     #[serde(deserialize_with = "size::setting")]
     pub reclaim_bytes_per_second: u64,
-    /// Passed unchanged to the last adapter of the chain, which defines the valid options.
+    /// Options that are passed unchanged to the last storage adapter. That adapter defines which options are valid.
     pub options: BTreeMap<String, String>,
 }
 

@@ -28,7 +28,7 @@ struct Tracked {
     last_seen: Instant,
     /// The number of repetitions that the logger has suppressed since it last wrote this log message.
     count: u64,
-    /// The full log line of the latest repetition, including its timestamp.
+    /// The full log line, including the timestamp, from the latest time that this message was repeated.
     line: Vec<u8>,
 }
 
@@ -43,7 +43,7 @@ impl Tracked {
 /// A summary of the repetitions of a message since it was last written.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Repeated {
-    /// The full log line of the latest repetition, including its timestamp.
+    /// The full log line, including the timestamp, from the latest time that this message was repeated.
     pub(super) line: Vec<u8>,
     pub(super) count: u64,
     /// The period that `count` covers: from the last time the logger wrote this log message to its latest repetition.

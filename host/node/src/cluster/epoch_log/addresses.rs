@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// The timeout of a status request that probes which node listens at a peer address.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// How long this node waits for the other probed peer addresses after the first has responded.
+/// This node probes several peer addresses at once. After the first response, it waits this long for the others.
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
 type ProbeResult = Result<(Status, Process), WireError>;

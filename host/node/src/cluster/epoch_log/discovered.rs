@@ -17,8 +17,8 @@ pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// The random id of the member's start, as the epoch log listed it when the address was discovered. A different id
-    /// in the log means that the member has restarted, so the address is obsolete.
+    /// The member's boot id in the Raft log when the address was discovered. A member picks a random boot id at each
+    /// start. So a different id in the log means that the member has restarted, and the address is obsolete.
     boot_id: u128,
     address: String,
 }

@@ -69,8 +69,8 @@ pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Res
     Ok(boot_ids)
 }
 
-/// Records that the cluster has admitted the start of this node that `boot_id` identifies. Discards the ids of earlier
-/// starts.
+/// Records that the cluster has accepted this node under `boot_id`, the random id of one start of the node. Discards
+/// the ids of earlier starts.
 pub(super) fn confirm_boot_id(store: &dyn Store, boot_id: u128) -> Result<(), StoreError> {
     save(store, "openings", BOOT_IDS_KEY, &BootIds { admitted: Some(boot_id), ..BootIds::default() })
 }

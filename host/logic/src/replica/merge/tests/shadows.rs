@@ -21,7 +21,8 @@ fn run(trials: &[Trial], rules: FakeResolver) -> Findings {
 }
 
 proptest! {
-    /// A resolver on trial changes neither the results of writes nor the stored records, even if that resolver fails.
+    /// Testing a candidate resolver changes neither the results of writes nor the stored records, even if the candidate
+    /// fails.
     #[test]
     fn a_candidate_changes_nothing(
         writes in prop::collection::vec((0u8..3, 1u64..4, 1u64..9, any::<bool>()), 1..12),

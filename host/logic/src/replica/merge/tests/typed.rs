@@ -182,8 +182,8 @@ fn an_operation_whose_commit_failed_leaves_no_receipt() {
     assert_eq!(dedup(&disk, 7), None);
 }
 
-/// Builds a write to a data type at the time `at`, in milliseconds. A new value records its creation time, as it does
-/// once all members support that field.
+/// Builds a write to a CRDT at the time `at`, in milliseconds. If the write creates a value, the value stores its
+/// creation time.
 fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record) -> WriteJob {
     let mut job = operate(Hlc::from_ms(at).0, "", seen);
     let seen = seen.versions().to_vec();

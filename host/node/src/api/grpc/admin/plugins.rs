@@ -155,7 +155,7 @@ async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize)
     Ok(bytes)
 }
 
-/// Streams the progress of an installation, until all members have the plugin or it is quarantined.
+/// Streams the progress of a plugin's installation, until all members have the plugin or the plugin is quarantined.
 pub(super) fn progress(
     handle: Handle,
     hash: ResolverHash,
@@ -164,8 +164,8 @@ pub(super) fn progress(
         let (handle, turn) = cursor?;
         let mut states = handle.epoch_log.watch();
         if turn > 0 {
-            // Wait for the cluster state to change, but send the installation's progress at least once per
-            // `PROGRESS_PERIOD`.
+            // Wait for the cluster state to change. Time out so that the client gets a progress update at least once
+            // per `PROGRESS_PERIOD`.
             let _ = tokio::time::timeout(PROGRESS_PERIOD, states.changed()).await;
         }
         let state = states.borrow_and_update().clone();

@@ -13,7 +13,7 @@ pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> V
     let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
-        // Use an empty report if this node has no statistics yet for the resolver on trial.
+        // Use an empty report if this node has no test results yet for the candidate resolver.
         let page = shadows.report(id).filter(|page| page.shadow.is_like(&shadow));
         let TrialReport { stats, failure, samples, .. } = page.unwrap_or_else(|| TrialReport::new(shadow));
         Some(PluginShadow {
