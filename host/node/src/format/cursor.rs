@@ -93,7 +93,8 @@ pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
 /// If the token is damaged or belongs to another watch.
 pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
     let position = Query::of_watch(cluster, polls).decode(token)?;
-    // Check the length prefix first, so that a forged token can't make the node decode millions of cursors.
+    // A watch token holds one cursor per watched partition. Check the number of cursors first, so that a forged token
+    // can't make the node decode millions of them.
     if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {
         return Err(BadToken);
     }

@@ -15,7 +15,7 @@ use tonic::Status;
 pub struct Fault {
     /// The machine-readable cause.
     pub reason: Reason,
-    /// A human-readable description: what was wrong, with the value, and what to do next.
+    /// A human-readable description of the error. It names the problem, the offending value, and what to do next.
     pub message: String,
     /// The number of owners that acknowledged the request.
     pub acks: u8,

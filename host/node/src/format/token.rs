@@ -147,7 +147,7 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// Identifies the range read or scan whose page tokens this signer creates: the key range, and true for a scan.
+    /// The key range of a range read or scan, which is needed to create page tokens. The flag is true for a scan.
     /// `None` for all other requests.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,

@@ -8,9 +8,9 @@ pub use mks_proto::v1::Warning;
 /// The source of a warning: one node's own observations, or the replicated cluster state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
-    /// The warning comes from one node's own view, so a diagnosis must query all nodes.
+    /// Warnings of this scope come from one node's own observations. To find them all, query every node.
     Node,
-    /// The warning comes from the replicated cluster state, so querying any one node is enough to find the warning.
+    /// Warnings of this scope come from the replicated cluster state, so any one node can report them.
     Cluster,
 }
 

@@ -138,8 +138,8 @@ struct Block {
     /// The HPACK integer that is being decoded. Inside a string literal, this is the number of bytes left in the
     /// string.
     number: usize,
-    /// Zero unless a multi-byte HPACK integer is being decoded. The value of the integer's next byte is shifted left by
-    /// `shift - 1` bits.
+    /// The bit position of the next byte of a multi-byte HPACK integer, plus one. Zero while no such integer is being
+    /// decoded.
     shift: u32,
     huffman: bool,
     /// Whether the header being parsed is `:authority`. For a partly read header name, this is true if the bytes so far

@@ -16,8 +16,8 @@ use tokio::time::{Sleep, sleep};
 /// Requests and responses up to this size may exceed the memory budget, until usage reaches twice the budget. Small
 /// requests therefore still succeed while large requests are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// If this node notices an expired receive timeout later than this, the node itself was stalled. The client then gets a
-/// new timeout.
+/// The longest normal delay in noticing that a receive timeout has expired. A longer delay means that this node itself
+/// was stalled, so the client's timeout restarts.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// The memory budget for buffers that all client connections share. The limit applies separately to partly received
@@ -153,12 +153,12 @@ impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> B
     }
 }
 
-/// The timeout for the rest of a partly received message. Without it, a silent client could hold the memory
-/// indefinitely.
+/// The timeout for the rest of a partly received message. Without a timeout, a silent client could keep the partial
+/// message in memory indefinitely.
 #[derive(Debug)]
 struct MessageTimer {
     timeout: Option<Duration>,
-    /// The timer starts only when a partly received message must wait for more data, so whole messages need no timer.
+    /// The running timer. It is created only when a partly received message must wait for more data.
     sleep: Option<Pin<Box<Sleep>>>,
 }
 

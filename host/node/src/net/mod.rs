@@ -72,7 +72,7 @@ impl Stopping {
 
     /// Completes when the node stops, or immediately if it is already stopping.
     pub async fn wait(mut self) {
-        // The wait fails if the channel's sender was dropped. Treat that as a shutdown too.
+        // `wait_for` fails if the channel's sender was dropped. Treat that as a shutdown too.
         drop(self.0.wait_for(|stopping| *stopping).await);
     }
 }
@@ -182,7 +182,8 @@ pub(crate) async fn linger(mut stream: Stream) {
     }
     let mut dropped = vec![0; 64 << 10];
     let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
-    // Ignore whether the wait timed out: the connection is closed next in either case.
+    // Discard the client's data for a limited time. A timeout is not an error, because the connection is closed next
+    // anyway.
     drop(timeout(LINGER_MAX, read).await);
 }
 

@@ -25,8 +25,8 @@ pub(crate) struct Outgoing<B> {
     pool: Pool,
     /// The part of the current body frame that the HTTP library has not received yet.
     rest: Bytes,
-    /// Whether the response body has sent its first frame. After that, even small frames count against the memory
-    /// budget, because a streaming response may buffer much more data.
+    /// Whether the response body has sent its first frame. A small first frame is exempt from the memory budget. Later
+    /// frames are never exempt, because a streaming response may buffer much more data.
     has_begun: bool,
 }
 
@@ -76,7 +76,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
     }
 }
 
-/// A chunk of a response, paired with a guard. Dropping the chunk drops the guard.
+/// Bytes of a response, with a guard that counts them as unsent. The guard is dropped when the HTTP library releases
+/// the bytes.
 struct Tracked<G> {
     data: Bytes,
     _until_dropped: G,

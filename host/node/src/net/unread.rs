@@ -1,9 +1,9 @@
 //! Limits the memory of responses that clients have not read yet. All connections share this memory.
 //!
 //! A client that stops reading must not affect other clients:
-//! - Scans and watches have their own pool, so they never take memory from other responses. They wait for memory before
-//!   each page of results.
-//! - While a pool is more than half full, stalled connections are closed.
+//! - Scans and watches have their own memory pool, so they never take memory from other responses. They wait for memory
+//!   before each page of results.
+//! - While a memory pool is more than half full, connections whose clients have stopped reading are closed.
 
 use super::budget::{BufferBudget, SMALL_BYTES};
 use crate::format::fault::{Fault, Reason};

@@ -58,8 +58,8 @@ impl Budget {
         }
     }
 
-    /// Fits this memory budget into `limit` bytes, for a node with `engines` storage engines. Only the metadata cache's
-    /// share can grow as a result.
+    /// Fits this memory budget into `limit` bytes, for a node with `engines` storage engines. The shares of the engines
+    /// and the queues can only shrink, but the metadata cache's share may grow.
     ///
     /// The memory that an idle node needs is set aside first. Of the remainder, the engines get at most two fifths.
     /// Each large queue gets at most a sixteenth, unless the largest allowed request needs more.

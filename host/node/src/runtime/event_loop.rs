@@ -136,8 +136,8 @@ struct EventLoop {
     traced: Option<Steps>,
 }
 
-/// Runs the event loop until `stop` is set, the store fails or the node is fenced. Before returning, waits for the disk
-/// threads to finish their queued jobs.
+/// Runs the event loop until `stop` is set, the store fails, or a newer process takes over this node's id. Before
+/// returning, waits for the disk threads to finish their queued jobs.
 pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> ExitReason {
     let mut event_loop = EventLoop {
         effects: Vec::new(),
@@ -160,8 +160,8 @@ pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Exit
     event_loop.apply_state(first);
     let ended = event_loop.run_until(&mut stop).await;
     let EventLoop { parts: EventLoopParts { disk, mut events, .. }, .. } = event_loop;
-    // Joining the disk threads may take an fsync, so it runs on a blocking thread. The disk threads block while the
-    // event channel is full, so a task must keep draining the channel.
+    // Wait for the disk threads on a blocking thread, because they may still have to fsync. Keep draining the event
+    // channel meanwhile, because the disk threads block while that channel is full.
     let drain = tokio::spawn(async move { while events.recv().await.is_some() {} });
     drop(tokio::task::spawn_blocking(move || disk.stop()).await);
     drain.abort();
@@ -256,9 +256,9 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. Replies with the earlier statistics, as a baseline for tracking
-    /// progress. In the reply, only `demanded` (the number of pending replica comparisons) already includes this
-    /// request.
+    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, as a
+    /// baseline for tracking progress. Only the field `demanded` is read after the start. That field counts the pending
+    /// comparisons with other replicas.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -268,8 +268,9 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. Replies with the earlier statistics, as a baseline for tracking
-    /// progress. In the reply, only `demanded` (the number of partitions left to scrub) already includes this request.
+    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, as a baseline
+    /// for tracking progress. Only the field `demanded` is read after the start. That field counts the partitions left
+    /// to scrub.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });

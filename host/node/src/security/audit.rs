@@ -89,8 +89,7 @@ fn rfc3339<S: serde::Serializer>(ms: &u64, serializer: S) -> Result<S::Ok, S::Er
 
 enum Job {
     Write(Box<Record>),
-    /// Flushes the audit log. The audit thread signals completion by dropping the sender after writing all earlier
-    /// lines.
+    /// Flushes the audit log. The audit thread writes all earlier lines, and then drops `_done` to signal completion.
     Flush {
         _done: oneshot::Sender<()>,
     },

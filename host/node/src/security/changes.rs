@@ -8,7 +8,8 @@ use crate::os::clock::wall_ms;
 use mks_logic::cluster::Entry;
 use std::sync::Arc;
 
-/// The longest description of one entry in the audit log. A rejected entry may contain names of any length.
+/// The maximum length of a cluster change's description in the audit log. Rejected changes are logged too, and may
+/// contain names of any length.
 const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
 
 impl Caller {

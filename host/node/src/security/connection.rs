@@ -59,7 +59,8 @@ impl Connection {
         self.challenge.get_or_init(|| format!("{:032x}", u128::from_be_bytes(random())))
     }
 
-    /// Rejects a plain text connection if the port requires TLS. If TLS is optional, counts the connection.
+    /// Rejects a plain text connection if the port requires TLS. If TLS is optional, records that this client connected
+    /// without TLS.
     pub(crate) fn check_transport(&self) -> Result<(), Fault> {
         let security = &self.security;
         if self.is_tls || security.settings.tls.cert.is_none() {

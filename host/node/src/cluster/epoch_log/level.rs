@@ -13,8 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// The leader checks at least this often whether to query the members for the feature level (protocol version) that
-/// they support.
+/// The longest sleep of the task that raises the cluster's feature level (protocol version).
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for querying the feature level of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
@@ -76,8 +75,8 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// Returns the highest feature level that `node` has reported. Returns `None` unless the report comes from the run of
-/// the node that `boot_id` identifies. Nodes that run the first release never identify their run.
+/// Returns the highest feature level that `node` supports, according to its report. `None` unless the report carries
+/// `boot_id`, the random id of the node's latest start. Nodes that run the first release report no such id.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -95,8 +94,8 @@ async fn raise(core: &Core, entry: Entry) {
 /// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
 /// respond. Logs only when that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // Don't log outdated members while a new cluster has no ring yet, because the cluster can form without new
-    // features. The exception is a cluster that must start with access control.
+    // A new cluster can form even if some members run an older release, so don't log such members until the ring
+    // exists. Do log them if the cluster must start with access control, which needs a newer release.
     if state.ring.is_none() && !core.options.users {
         return;
     }

@@ -39,7 +39,8 @@ const ENTRIES_WAIT: Duration = Duration::from_secs(6);
 const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A large message to a learner counts against the limit on concurrent sends for at most this long.
+/// Only a few large messages may be in flight to Raft learners at once. A message that is unanswered after this time
+/// stops counting towards that limit.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// When each node last answered an AppendEntries call of this node.
@@ -201,7 +202,7 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // Only a few large messages may be in flight to learners at once. Give up this call's permit, so that a
+            // A semaphore limits the large messages in flight to learners. Release this call's permit early, so that a
             // learner that is down does not block the messages to other learners.
             drop(permit);
             call.await

@@ -41,11 +41,12 @@ impl std::fmt::Debug for RaftLog {
 }
 
 impl RaftLog {
-    /// Opens the log in a data directory and starts Raft. The node creates a cluster, joins one, or rejoins its own.
+    /// Opens the Raft log in a data directory and starts Raft. The node creates a cluster, joins one, or rejoins its
+    /// own.
     ///
-    /// Returns with the stored state, without waiting for admission. Joining continues in the background until it
-    /// succeeds, or [`RaftLog::fenced`] reports a permanent rejection. The caller must route calls from other nodes to
-    /// [`RaftLog::serve`].
+    /// Returns without waiting for the cluster to accept this node. Until then, the cluster state is the one on disk.
+    /// Joining continues in the background until it succeeds, or [`RaftLog::fenced`] reports a permanent rejection. The
+    /// caller must route calls from other nodes to [`RaftLog::serve`].
     ///
     /// # Errors
     /// [`StartError`]. No task is running then.

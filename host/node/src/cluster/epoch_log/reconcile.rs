@@ -90,8 +90,7 @@ struct Observed {
 }
 
 impl Observed {
-    /// Whether this node has been the Raft leader long enough to tell which voters are down from their missing
-    /// responses.
+    /// Whether this node has been the Raft leader long enough that every live voter has had time to respond.
     fn knows_who_answers(&self, voters: usize) -> bool {
         voters == 1 || self.leads.is_some_and(|since| since.elapsed() >= ANSWERS_WAIT)
     }

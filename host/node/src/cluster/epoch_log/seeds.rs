@@ -64,8 +64,9 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
     }
 }
 
-/// Checks that no seed belongs to another cluster than `ours`. A data directory from another cluster would otherwise
-/// ignore `--join` silently. Seeds that don't respond are skipped, as all nodes may start at the same time.
+/// Checks that no seed belongs to a cluster other than `ours`. Without this check, a node with another cluster's data
+/// directory would silently ignore `--join`. Seeds that don't respond are skipped, because all nodes may start at the
+/// same time.
 ///
 /// # Errors
 /// [`StartError::OtherCluster`].

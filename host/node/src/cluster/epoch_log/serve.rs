@@ -58,10 +58,10 @@ impl Core {
         }
     }
 
-    /// Decodes a message between members. Rejects it if it is from another cluster or for another node.
+    /// Decodes a message between members. Rejects a message from another cluster or for another node.
     ///
-    /// A node that has not been admitted rejects all such messages. With an empty disk and an old id, it could
-    /// otherwise vote twice in one term.
+    /// A node rejects all such messages until it has joined a cluster. The node may have lost its disk, and with it its
+    /// Raft vote. Accepting the messages could then make the node vote twice in one term.
     fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
         let Envelope { cluster, to, message } = decode("control message", body)?;
         let ours = *self.cluster.borrow();

@@ -31,7 +31,8 @@ pub(super) struct Core {
     pub(super) cluster: watch::Sender<u128>,
     /// A random number that identifies this run of the node.
     pub(super) boot_id: u128,
-    /// The random ids of the node's runs, as recorded in the data directory. Includes the current run.
+    /// The boot ids that the data directory has recorded, including the current one. A boot id is a random number that
+    /// identifies one start of the node.
     pub(super) boot_ids: BootIds,
     /// This lock makes the leader handle one join request at a time.
     pub(super) admissions: tokio::sync::Mutex<()>,

@@ -62,8 +62,8 @@ pub enum DropReason {
     OwnId,
     /// The cluster has not admitted the sender yet, so the sender has no incarnation (restart counter).
     NoIncarnation,
-    /// The datagram is not from the sender's current process. Either the datagram predates a restart, or a second
-    /// process claims to be the same run of the sender.
+    /// The datagram is not from the sending node's current process. Either the datagram predates a restart, or a second
+    /// process is impersonating the current one.
     Stale,
     /// The sequence number was already accepted, or is older than the replay window.
     Replayed,

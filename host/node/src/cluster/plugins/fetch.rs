@@ -49,8 +49,8 @@ pub(super) async fn fetch(
     Err(reason)
 }
 
-/// Downloads a plugin component whose size is unknown, but at most `bytes_max`. First requests the size from a member,
-/// and then downloads the whole component from that member.
+/// Downloads a plugin of unknown size. Requests the size from a member, and then downloads the whole plugin from that
+/// member. Skips a member that reports more than `bytes_max` bytes.
 pub(super) async fn fetch_unsized(
     source: &dyn Source,
     addresses: &[String],

@@ -13,11 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// The number of random write histories that test a plugin for convergence: on the node that receives the upload, and
-/// on each member that downloads the plugin.
+/// The number of random write histories with which a node tests an uploaded plugin for convergence.
 const CASES_AT_UPLOAD: u32 = 1_000;
+/// The number of random write histories with which a member tests a downloaded plugin for convergence.
 const CASES_AT_FETCH: u32 = 200;
-/// The time limit for testing an uploaded plugin, as a client is waiting. A slow plugin gets fewer test cases.
+/// The time limit for testing an uploaded plugin. The limit is needed because a client waits for the result. A slow
+/// plugin gets fewer test cases.
 const CHECK_TIME: Duration = Duration::from_secs(15);
 /// The random test cases for a new plugin run in batches of this size. The cases of a batch share their plugin
 /// instances.
@@ -185,7 +186,7 @@ impl Plugins {
         self.sandbox.component_bytes_max()
     }
 
-    /// The status on this node of a plugin that the epoch log lists.
+    /// Returns this node's local status of a plugin that is installed in the cluster, such as ready or missing.
     #[must_use]
     pub fn local(&self, hash: ResolverHash) -> LocalStatus {
         self.locals()
@@ -237,7 +238,7 @@ impl Plugins {
         self.sandbox.suspended()
     }
 
-    /// Lets the sandbox call a plugin again that was suspended after repeated failures.
+    /// Ends the suspension of a plugin that failed repeatedly, so that the sandbox calls the plugin again.
     pub(super) fn resume(&self, hash: ResolverHash) {
         self.sandbox.resume(hash);
     }
@@ -468,8 +469,8 @@ fn hash_of(component: &[u8]) -> ResolverHash {
 /// Runs random test cases to check that a plugin lets replicas converge. Stops after `all.cases` cases, or at the time
 /// limit. Returns the number of cases that ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The time limit also applies to minimizing a failing test case. Reporting a long counterexample is better than
-    // minimizing it for many minutes.
+    // The time limit for testing a plugin also covers minimizing a failing test case. Reporting a long counterexample
+    // is better than minimizing it for many minutes.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);
@@ -490,8 +491,8 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Keeps the uploaded plugin from being deleted when this guard is dropped. Call this if the epoch log lists the
-    /// plugin, or may do so soon.
+    /// Disarms this guard, so that dropping the guard does not delete the uploaded plugin. Call this if the cluster's
+    /// Raft log lists the plugin, or may do so soon.
     pub fn keep(mut self) {
         self.keeps = true;
     }

@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 
 /// The most commits and reads that can be queued for replay on candidate plugins (plugins on trial).
 const TRIALS_MAX: usize = 16;
-/// The size limit of all input queued for candidate plugins. A single read can have megabytes of siblings.
+/// The size limit of all input that is queued for plugins on trial. A single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// After a candidate plugin has failed, it is not called for this long.
+/// After a plugin on trial has failed, it is not called for this long.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
 /// Calls plugins in a dry run, whose results affect no data.
@@ -31,19 +31,19 @@ pub trait DryRunner: Resolve + DataTypes {}
 
 impl<T: Resolve + DataTypes> DryRunner for T {}
 
-/// Runs candidate plugins on the same input as the active plugins, and records where the results differ.
+/// Runs plugins on trial with the same input as the active plugins, and records where the results differ.
 #[expect(missing_debug_implementations, reason = "the plugin runner has none")]
 pub struct Shadows {
     runner: Arc<dyn DryRunner>,
     settings: ArcSwap<Settings>,
-    /// The queue to the thread that runs candidate plugins. `None` while no keyspace has a candidate.
+    /// The queue to the thread that runs plugins on trial. `None` while no keyspace has such a plugin.
     queue: Mutex<Option<SyncSender<Trial>>>,
     shared: Arc<Shared>,
     /// The latest conflicts of all keyspaces.
     pub conflicts: Conflicts,
 }
 
-/// The state that is shared with the thread that runs candidate plugins.
+/// The state that is shared with the thread that runs plugins on trial.
 #[derive(Default)]
 struct Shared {
     results: Mutex<TrialLog>,
@@ -75,7 +75,7 @@ impl Shadows {
         &*self.runner
     }
 
-    /// Reads the candidate plugins from the cluster state, and starts or stops the thread that runs them.
+    /// Reads from the cluster state which plugins are on trial, and starts or stops the thread that runs them.
     pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
@@ -95,8 +95,8 @@ impl Shadows {
 
     /// Returns the shadow plugins for one commit or read. A shadow runs on trial beside a keyspace's active plugin.
     ///
-    /// Only keyspaces with a shadow report their conflicts. To get a sample conflict for the dashboard, the result may
-    /// therefore list a keyspace's active resolver as the shadow.
+    /// The dashboard needs sample conflicts, but a keyspace reports conflicts only while it has a shadow. So when a
+    /// sample is due, the result may list the keyspace's active resolver as the shadow.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -118,7 +118,7 @@ impl Shadows {
         }
     }
 
-    /// Queues a read's plugin call for replay on the keyspace's candidate plugin, if there is one.
+    /// If the keyspace has a plugin on trial, queues a read's plugin call for replay on that plugin.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
         let trial = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
@@ -134,14 +134,14 @@ impl Shadows {
         self.offer(trial.into_iter().collect());
     }
 
-    /// Reports how a keyspace's candidate plugin has compared with its active plugin.
+    /// Reports how the results of a keyspace's plugin on trial compare with the results of the active plugin.
     #[must_use]
     pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
         self.shared.results().of(keyspace).cloned()
     }
 
-    /// Queues calls for replay on a candidate plugin. Gives the calls back if the queue is full, or if the replay
-    /// thread is not running.
+    /// Queues calls for replay on a plugin that is on trial. Gives the calls back if the queue is full, or if the
+    /// replay thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
@@ -202,7 +202,7 @@ mod tests {
     const ACTIVE: ResolverHash = ResolverHash([1; 32]);
     const CANDIDATE: ResolverHash = ResolverHash([2; 32]);
 
-    /// A fake candidate resolver that blocks until `may_answer` is set, and then keeps the first version or fails.
+    /// A fake resolver on trial. It blocks until `may_answer` is set, and then keeps the first version or fails.
     #[derive(Default)]
     struct Candidate {
         may_answer: AtomicBool,

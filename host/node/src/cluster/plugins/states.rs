@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 const VALUES_MAX: usize = 200;
 /// The most store lookups that the node makes to collect sample values from a keyspace.
 const LOOKUPS_MAX: usize = 50_000;
-/// The time limit for the compatibility check of a data type. An operator is waiting for the result.
+/// The time limit for checking that a data type plugin can read a keyspace's stored values. An operator is waiting for
+/// the result.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A stored value that the data type can't read.
@@ -46,8 +47,8 @@ impl Plugins {
             }
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
-                // The node is busy or can't run the plugin, so stop passing stored values to the plugin. This error
-                // does not mean that the current value is unreadable.
+                // These errors mean that the node is busy or can't run the plugin, not that the stored value is
+                // unreadable. Stop testing further values.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

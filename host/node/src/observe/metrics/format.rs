@@ -51,8 +51,8 @@ impl Format {
     }
 }
 
-/// Converts OpenMetrics to the Prometheus text format. There, the `HELP` and `TYPE` lines of a counter include its
-/// suffix, and there are no `UNIT` and `EOF` lines.
+/// Converts OpenMetrics to the Prometheus text format. The Prometheus format includes a counter's `_total` suffix in
+/// the `HELP` and `TYPE` lines, and has no `UNIT` and `EOF` lines.
 fn text(open_metrics: &str) -> String {
     let mut page = String::with_capacity(open_metrics.len() + (1 << 10));
     let mut help = "";

@@ -150,7 +150,7 @@ impl Metrics {
         })
     }
 
-    /// The time since the metrics were created, at the start of the process.
+    /// The time since the process started, measured from the creation of the metrics.
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.started.elapsed()
@@ -281,15 +281,15 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all registered metrics, plus the given extra samples. Use this for a component that must not be
-    /// registered, because the registry would keep the component from being dropped.
+    /// Encodes all registered metrics, plus the extra `samples`. Use this when the source of the samples can't be
+    /// registered, because the registry would keep that source alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");
         more.register_collector(Box::new(Scraper::new(Box::new(move || samples.clone()))));
         let mut out = String::with_capacity(16 << 10);
-        // Writing to a `String` can't fail, so an error means that a metric could not be encoded. In that case, still
-        // return the metrics before it.
+        // Writing to a `String` can't fail, so an error means that a metric could not be encoded. Still return the
+        // metrics that were encoded before the error.
         if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }

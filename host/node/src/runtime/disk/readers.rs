@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
 pub(super) const DISPATCH_READS_MAX: usize = 16;
-/// The most point reads that a reader reports to the event loop together.
+/// The most single-key reads whose results a reader thread sends to the event loop together.
 const GROUP_READS_MAX: usize = 64;
 
 /// The number of records that the store failed to read since the start of the process.

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time that the plugins of all queued keyspaces together may take in one commit.
+/// The time budget for all plugin calls in one commit while several keyspaces are writing.
 const SLICE: Duration = Duration::from_millis(2);
 /// The time that plugins may take in one commit while only one keyspace is writing.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
-/// A keyspace's writes are paused after a commit in which its plugin ran for at least this long.
+/// A plugin counts as slow if it runs this long in one commit. Its keyspace's writes then pause, so that other
+/// keyspaces can write.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
 /// After a slow plugin has run, the writes of its keyspace pause. The pause is the plugin's run time multiplied by this
 /// factor.
@@ -52,8 +53,8 @@ pub(super) struct WriteScheduler {
 }
 
 impl WriteScheduler {
-    /// Queues a write for fair scheduling. If the keyspace needs no scheduling, returns the write so that the caller
-    /// can commit it immediately.
+    /// Queues a write for fair scheduling between keyspaces. If the write runs no plugin and its keyspace has no queue,
+    /// returns the write instead. The caller can then commit the write immediately.
     pub(super) fn submit(&mut self, now: Instant, arrival: u64, job: WriteJob) -> Option<WriteJob> {
         let keyspace = job.key.keyspace;
         if self.latest[0].is_some_and(|(latest, _)| latest != keyspace) {
@@ -128,7 +129,8 @@ impl WriteScheduler {
                 continue;
             }
             let queue = self.queue(now, keyspace);
-            // The estimated plugin time per write rises immediately, but falls by at most half per commit.
+            // Update the estimate of the plugin's run time per write. The estimate follows a slowdown immediately, but
+            // falls by at most half per commit.
             queue.cost = each.max(queue.cost / 2);
             queue.last_used = now;
             queue.paused_until = if all < SLOW_THRESHOLD { now } else { now + (all * PAUSE_FACTOR).min(PAUSE_MAX) };

@@ -26,7 +26,8 @@ const FRAME_MESSAGES_MAX: usize = 256;
 const FRAME_BYTES: usize = 1 << 20;
 /// The most messages that are queued for one peer. Further messages are dropped, as a network could drop them.
 const OUTBOX_MESSAGES_MAX: usize = 65_536;
-/// How often an idle link sends an empty frame. The frame carries the clock and serves as a heartbeat.
+/// How often an idle stream to a peer sends an empty frame. The frame serves as a heartbeat, and carries this node's
+/// current time.
 const IDLE_PERIOD: Duration = Duration::from_millis(500);
 /// How often a link logs why it can't connect, for example because the peer rejects the certificate.
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);

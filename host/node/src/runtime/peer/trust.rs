@@ -97,8 +97,8 @@ impl Trust {
         }
     }
 
-    /// Verifies an incoming call and returns the caller's id. The caller must have the cluster key, address this node,
-    /// and present its own certificate if it uses TLS.
+    /// Verifies an incoming call and returns the caller's id. The caller must have the cluster key, and the call must
+    /// be addressed to this node. Over TLS, the caller must also present its own certificate.
     pub(super) fn check(&self, connection: &Connection, metadata: &MetadataMap) -> Result<NodeId, Status> {
         if text(metadata, CHALLENGE).is_some_and(|answered| answered != connection.challenge()) {
             let mut status = Status::unauthenticated("answer the challenge of this connection");

@@ -82,7 +82,7 @@ impl LogStore {
         blocking(&self.store, move |store| read(store, key, what)).await
     }
 
-    /// Reads the entries in `from..to`. Stops after the entry that reaches `bytes_max`.
+    /// Reads the Raft log entries in `from..to`. Stops early once their total size has reached `bytes_max`.
     async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<RaftEntry>, StoreError> {
         blocking(&self.store, move |store| {
             let (mut entries, mut remaining) = (Vec::new(), bytes_max);

@@ -51,7 +51,7 @@ impl Read for RetryingStore {
 }
 
 impl Store for RetryingStore {
-    /// Writes the batch. If retries are on, blocks until a full disk has free space again.
+    /// Writes `batch` to the store. If the disk is full and retries are enabled, blocks until there is free space.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         let (mut waited, mut failed) = (false, false);
         loop {
