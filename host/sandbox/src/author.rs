@@ -11,7 +11,7 @@ static PRINTER: OnceLock<fn(&str)> = OnceLock::new();
 
 /// Sends the debug output of all plugins in this process to `printer`. By default, as on a node, output is discarded.
 pub fn show_prints(printer: fn(&str)) {
-    // Only the first call sets the function that prints plugin output. Later calls are ignored.
+    // If a printer for plugin output is already set, keep that printer.
     PRINTER.get_or_init(|| printer);
 }
 

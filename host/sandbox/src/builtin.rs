@@ -3,7 +3,7 @@
 /// A plugin that is embedded in this binary.
 #[derive(Clone, Copy)]
 pub(crate) struct Builtin {
-    /// The name used in config files. The plugin's `describe` returns the same name.
+    /// The plugin's name, as used in config files and returned by the plugin's `describe` function.
     pub(crate) name: &'static str,
     pub(crate) bytes: &'static [u8],
 }

@@ -184,8 +184,8 @@ impl Cache {
         }
         let tree = Tree::of(&self.native)?;
         let record = tree.to_text();
-        // Write the fingerprint file only if its content changed. Only log a failed write: a full disk must not prevent
-        // the node from starting.
+        // Write the file of hashes (the fingerprint) if its content changed. A failed write is logged and ignored,
+        // because a full disk must not prevent the node from starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_atomic(&self.record, record.as_bytes())
         {
@@ -197,8 +197,8 @@ impl Cache {
     }
 }
 
-/// Deletes everything in the cache directory that has no hash in `recorded`. An unrecorded file is deleted without
-/// being read, because it could be a symlink to any path.
+/// Deletes every entry of the cache directory that has no recorded hash. Such an entry is never read, because it could
+/// be a symlink to any path.
 fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {

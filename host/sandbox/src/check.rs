@@ -30,7 +30,7 @@ pub fn resolver(resolver: &Resolver, values: &[Vec<u8>], options: &Options) -> R
     Broken::reproducible(options, |options| mks_laws::check_resolver(&TestedResolver::new(resolver, values), options))
 }
 
-/// Searches for a conflict that two resolvers resolve differently. Uses `values` as samples if it is not empty.
+/// Searches for a conflict that two resolvers resolve differently. `values` holds optional sample values.
 ///
 /// # Errors
 /// The smallest counterexample that was found.

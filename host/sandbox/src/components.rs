@@ -5,8 +5,8 @@
 //! <directory>/builtin/<BLAKE3 of the component>.wasm       built into this or another binary; mode 0600
 //! ```
 //!
-//! A file that does not match the hash in its name is deleted, and the node fetches the component again from a peer. So
-//! no index is needed, and directories with the same plugins have the same fingerprint on all nodes.
+//! A file that does not match the hash in its name is deleted, and the node fetches the component again from a peer.
+//! The file names make an index unnecessary. Directories with the same plugins have the same Merkle root on all nodes.
 
 use crate::cache::{Tree, write_atomic};
 use crate::error::SandboxError;

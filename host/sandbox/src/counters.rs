@@ -22,7 +22,7 @@ pub struct ResolverCounters {
     pub name: String,
     /// The content hash, which identifies the resolver. Two resolvers may have the same name.
     pub hash: ResolverHash,
-    /// Calls of the resolver. Each call covers one batch of conflicts.
+    /// The number of calls to the resolver. Each call covers one batch of conflicts.
     pub calls: u64,
     /// Conflicts for which the resolver returned a verdict.
     pub conflicts: u64,

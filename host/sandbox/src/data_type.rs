@@ -37,8 +37,8 @@ const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
 /// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// The circuit breaker for slow plugins allows CPU time per conflict, but data type calls have no conflicts. So each
-/// `BYTES_PER_CONFLICT` bytes of CRDT state count as one conflict.
+/// For every `BYTES_PER_CONFLICT` bytes of CRDT state, a data type call gets the CPU allowance that a resolver gets for
+/// one conflict. A plugin that keeps exceeding its allowance is suspended.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
 /// needs less than 100 bytes per input byte.
@@ -132,7 +132,7 @@ pub struct DataTypeCounters {
 pub(crate) struct Bounds {
     /// The base deadline of a call. Large inputs extend the deadline.
     pub(crate) deadline_ms: u64,
-    /// The size limit for an operation, and for a state that an operation enlarges.
+    /// The size limit for a client's CRDT operation, and for a CRDT state that an operation has made larger.
     pub(crate) state_bytes_max: usize,
     /// The memory limit for an operation that makes a CRDT state larger, in bytes. Other plugin calls get this amount
     /// plus an allowance for their input.
@@ -270,9 +270,9 @@ impl DataType {
     /// Applies a client's operation to a CRDT state. `state` is `None` if the key has no value.
     ///
     /// The caller must guarantee three things:
-    /// - The dot is unused.
-    /// - During one run of a node (an incarnation), the node updates a key sequentially.
-    /// - The state includes all earlier updates of the key from that run.
+    /// - No other write has used the dot.
+    /// - Between two restarts, a node applies its updates of a key one at a time.
+    /// - `state` includes every update of the key that this node has made since it started.
     ///
     /// # Errors
     /// Fails if the plugin rejects the operation, the call fails, or the value would get too large. No state is
@@ -443,7 +443,7 @@ impl DataType {
         self.call(instance, 0, |Instance { store, crdt, .. }| crdt.call_sample(store, seed).map(Ok))
     }
 
-    /// Creates a plugin instance for the property tests, with the time and memory limits that apply to small states.
+    /// Creates a plugin instance for the property tests. It gets the time and memory limits of a call with empty input.
     pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
         self.instantiate_within(self.bounds.deadline(0), 0)
     }
@@ -497,8 +497,8 @@ impl DataType {
         }
     }
 
-    /// Runs `call`, which blocks the writer thread, and records its CPU time with the circuit breaker. Built-in data
-    /// types are exempt.
+    /// Runs the plugin call `call`, which blocks the writer thread. Reports the call's CPU time to the circuit breaker
+    /// that suspends slow plugins. Built-in data types are exempt.
     pub(crate) fn timed<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
         let bytes: usize = states.iter().map(Bytes::len).sum();
         if self.builtin { call() } else { self.faults.timed(bytes / BYTES_PER_CONFLICT, call) }

@@ -27,7 +27,7 @@ const GUARD_BYTES: u64 = 64 << 10;
 const RESERVATION_BYTES: u64 = 4 << 30;
 /// The maximum number of core instances in one component. Components built from JavaScript have 13.
 const CORE_INSTANCES_MAX: u32 = 64;
-/// The maximum number of memories in one component, and also of tables.
+/// One component may have at most this many WebAssembly memories, and at most this many tables.
 const MEMORIES_MAX: u32 = 4;
 /// The maximum number of entries (function pointers) in one table.
 const TABLE_ELEMENTS_MAX: usize = 10_000;
@@ -150,7 +150,8 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Creates the engine and starts the epoch ticker thread, which exits after the engine is dropped.
+    /// Creates the wasmtime engine, and starts the timer thread for plugin deadlines. The thread exits after the engine
+    /// is dropped.
     pub(crate) fn new(options: &SandboxOptions) -> Result<Self, SandboxError> {
         let broken = |error: wasmtime::Error| SandboxError::Engine(format!("{error:#}"));
         let engine = wasmtime::Engine::new(&config(options, RESERVATION_BYTES));
@@ -209,7 +210,7 @@ impl Engine {
         self.store_with(deadline, self.instance_bytes_max)
     }
 
-    /// Creates a store for one instance with the given memory limit, and starts `deadline`.
+    /// Creates a wasmtime `Store` for one plugin instance, with the given memory limit. `deadline` starts to run now.
     pub(crate) fn store_with(&self, deadline: Deadline, memory_bytes_max: usize) -> Store<HostState> {
         let limits = StoreLimitsBuilder::new()
             .memory_size(memory_bytes_max)
@@ -252,8 +253,7 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// Returns half of the deadline, in timer ticks. At that point, the host first reads how much CPU time the calling
-    /// thread has used.
+    /// Returns the timer ticks until the host first checks a plugin call's CPU time: half of the call's deadline.
     const fn first_check(self) -> u64 {
         self.ticks / 2
     }
@@ -309,9 +309,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // Interrupt the plugin if it has used at least `rest / 2` timer ticks of CPU time since the first deadline
-        // check. The checks are `rest` ticks apart, but requiring all `rest` ticks would be too strict. Ticks are
-        // coarse, and arrive late under load.
+        // Deadline checks are `rest` timer ticks apart. Interrupt the plugin if it has used half that much CPU time
+        // since the first check. Requiring the full interval would be too strict, because ticks are coarse and arrive
+        // late under load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;

@@ -53,8 +53,8 @@ pub(crate) struct Blame<'a> {
 
 #[derive(Debug, Default)]
 struct Recent {
-    /// The time of each recent plugin failure, and the hashes of the keys in the failed call. No key appears in two
-    /// entries.
+    /// The plugin's recent failures. Each entry has the time of the failed call, and the hashes of the record keys in
+    /// that call. No key appears in two entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
     /// The client connections whose operations made the plugin fail, each with the time of its latest failure.
     connections: BTreeMap<u64, Instant>,

@@ -35,12 +35,12 @@ impl Interface {
         (name, compatible.map_or(version, |at| &version[..at]))
     }
 
-    /// Whether an import or export is this interface, in this or a compatible version.
+    /// Whether the name `other` refers to this WIT interface, in a compatible version.
     pub(crate) fn matches(self, other: &str) -> bool {
         Self::parts(self.0) == Self::parts(other)
     }
 
-    /// Whether an import or export is this interface, in any version.
+    /// Whether the name `other` refers to this WIT interface, in any version.
     pub(crate) fn is_of_same_name(self, other: &str) -> bool {
         Self::parts(self.0).0 == Self::parts(other).0
     }

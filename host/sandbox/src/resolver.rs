@@ -69,10 +69,11 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// A resolver's deadline grows by one millisecond for this many bytes of conflicting values. At read time, a JSON merge
-/// in JavaScript needs a third of this extra time. Resolvers that run at write time get less extra time, because they
-/// block the only writer thread.
+/// The deadline of a read-time resolver grows by one millisecond for this many bytes of conflicting values. For
+/// comparison, a JSON merge in JavaScript processes that amount in a third of a millisecond.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
+/// The bytes of conflicting values that add one millisecond to the deadline of a write-time resolver. Such a resolver
+/// gets less time than a read-time resolver, because it blocks the only writer thread.
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
 /// A loaded resolver plugin.

@@ -198,7 +198,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // The size limit for CRDT states applies to the result of an update. Validation still accepts a larger state.
+    // A CRDT state above the size limit is still valid, but an update must not produce such a state.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -206,8 +206,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // Encode the or-set's causal context first. The context records that `node` made one write per item. Each write's
-    // counter is the number of its item.
+    // Encode the or-set's causal context first. Item `n` was added by `node` with the write counter `n`, so the context
+    // covers the counters in the range `items`.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);

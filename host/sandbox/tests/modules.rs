@@ -63,7 +63,7 @@ fn resolve(version: &str, body: &str) -> String {
     )
 }
 
-/// WebAssembly code for a resolver that returns the `u32` list at address 32768 as its decisions.
+/// WebAssembly code for a resolver that returns fixed results: one `u32` per conflict, stored from address 32768.
 pub(crate) const ANSWERS: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
@@ -103,7 +103,7 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
 }
 
 /// Builds a data type plugin whose `update` and `merge` run the WebAssembly code `body`. The plugin's other operations
-/// succeed with an empty result, which the zeroed memory at address 256 encodes.
+/// return the address 256. The zeroes at that address encode an empty, successful result.
 pub(crate) fn data_type(body: &str) -> Vec<u8> {
     let functions = format!(
         r#"(func $deeper (param i32) (result i32) (i32.add (i32.const 1) (call $deeper (local.get 0))))
@@ -119,7 +119,8 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
     component(DATATYPE, "datatype", "", &functions)
 }
 
-/// Builds a storage engine plugin without data, whose `get` runs the code `body`. That code may call `$create`.
+/// Builds a storage engine plugin that stores no data. Its `get` runs the WebAssembly code `body`, which may call the
+/// host function `$create` to create a file.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
     // The plugin's functions report success by returning the address 256. The memory there is all zeroes, which encodes

@@ -24,7 +24,7 @@ fn hash_of(name: &str) -> ResolverHash {
 
 /// The timestamp, size, tombstone flag and digest of a version.
 type Facts = (u64, u32, bool, u64);
-/// The concurrent versions of a key, indexed by dot (node, incarnation, counter).
+/// The concurrent versions of a key, indexed by dot: the node's id, its restart number, and its write counter.
 type Siblings = BTreeMap<(u64, u64, u64), Facts>;
 
 /// Generates random metadata for a version. Each field has few possible values, so that ties are common.

@@ -190,7 +190,7 @@ struct Side {
     store: Arc<dyn Store>,
     digests: Box<dyn Digests>,
     meta_cache: CachedMeta,
-    /// Seconds of wall time and of CPU per round, engine threads included.
+    /// The wall time and the CPU time of each benchmark round, in seconds. CPU time includes the engine's threads.
     rounds: Vec<(f64, f64)>,
     _directory: tempfile::TempDir,
 }

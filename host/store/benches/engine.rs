@@ -109,7 +109,8 @@ fn shadows(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         for (name, second) in [("alone", None), ("with", Some(second))] {
             let directory = tempfile::tempdir().expect("a temporary directory");
-            // A shadow (mirror) engine can't keep up with back-to-back writes, so its queue is unbounded here.
+            // The second engine, which mirrors all writes, can't keep up with back-to-back writes. So its queue is
+            // unbounded here.
             let shadow = second.map(|engine| ShadowOptions {
                 engine: Options { engine, ..Options::default() },
                 queue_bytes_max: u64::MAX,
@@ -124,8 +125,8 @@ fn shadows(c: &mut Criterion) {
                 n += 1;
                 n
             };
-            // With back-to-back puts, the primary and shadow engines compete for cores and the disk. With pauses
-            // between puts, the benchmark measures only the overhead on the writer's thread.
+            // With back-to-back puts, the primary engine and its mirror compete for cores and the disk. With pauses
+            // between puts, the benchmark measures only the overhead of mirroring on the writer's thread.
             for (load, pause) in [("put", Duration::ZERO), ("put with pauses", Duration::from_micros(200))] {
                 group.bench_function(BenchmarkId::new(load, name), |b| {
                     b.iter_batched(

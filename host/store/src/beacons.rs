@@ -29,7 +29,7 @@ const FILE_BYTES: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Beacons {
     file: File,
-    /// Number of the newest marker record that was written to the engine.
+    /// Number of the newest beacon (a marker record that detects lost writes) that was written to the storage engine.
     written: AtomicU64,
     /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
     synced: AtomicU64,
@@ -89,7 +89,8 @@ impl Beacons {
         self.written.fetch_max(number, Ordering::AcqRel);
     }
 
-    /// Number of the newest marker record (beacon) that an fsync would make durable if it started now.
+    /// Returns the number of the last written beacon (a marker record that detects lost writes). An fsync that starts
+    /// now makes that beacon durable.
     pub(crate) fn covered_by_sync(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
@@ -100,8 +101,8 @@ impl Beacons {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // Saving the beacon's number may fail. With an outdated number, the startup check may miss lost writes, but
-        // never raises a false alarm.
+        // Only log a failure to save the number of the last synced marker record (beacon). With an outdated number, the
+        // startup check may miss lost writes, but never raises a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -51,7 +51,7 @@ pub struct Security {
     node: NodeId,
     settings: Settings,
     signer: Signer,
-    /// The latest cluster state. It comes directly from the epoch log, because the event loop's copy can lag behind.
+    /// The latest cluster state. It comes directly from the Raft log, because the event loop's copy can lag behind.
     states: OnceLock<watch::Receiver<Arc<State>>>,
     tls: ArcSwapOption<NodeTls>,
     blocked: ArcSwap<Blocked>,
@@ -96,18 +96,18 @@ impl Security {
         }))
     }
 
-    /// Creates the security state for a test, without TLS and without an epoch log.
+    /// Creates the security state for a test, without TLS and without a connection to a cluster.
     #[cfg(test)]
     pub(crate) fn of_test(node: u64) -> Arc<Self> {
         Self::open(NodeId(node), Settings::default(), &[7; 32].into()).expect("it reads no file")
     }
 
-    /// Subscribes to the epoch log, which supplies the users and their rights.
+    /// Subscribes to updates of the cluster state, which holds the users and their rights.
     pub fn follow(&self, states: watch::Receiver<Arc<State>>) {
         self.states.get_or_init(|| states);
     }
 
-    /// Returns the latest cluster state that this node has applied from the epoch log.
+    /// Returns the latest cluster state that this node has applied from the Raft log.
     pub(crate) fn state(&self) -> Arc<State> {
         self.states.get().map_or_else(Arc::default, |states| Arc::clone(&states.borrow()))
     }

@@ -123,8 +123,8 @@ impl Passwords {
     }
 }
 
-/// Whether `key` was recently used in the password cache `passwords`. A hit extends the entry's lifetime, so that an
-/// active client's password need not be hashed again.
+/// Whether a password cache has a recently used entry for `key`. A hit extends the entry's lifetime, so that an active
+/// client's password need not be hashed again.
 fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
     let mut passwords = lock(passwords);
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));

@@ -38,8 +38,8 @@ pub struct SessionReply {
     pub id: u64,
     /// Signs the causal contexts in the reply.
     pub signer: TokenSigner,
-    /// The reply, with a memory reservation that lasts until the client reads the reply. `Err` if no memory was
-    /// available.
+    /// The reply to the client's operation, with the memory that is reserved until the client reads the reply. `Err` if
+    /// no memory was available.
     pub reply: Result<(Reply, Reservation), Fault>,
 }
 

@@ -59,8 +59,8 @@ async fn admit(
 ) -> Result<Request, Fault> {
     let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
     match checked(batch.clone()) {
-        // Listing the keys may have used up the user's rate limit, so wait and check again. A retry by the client would
-        // list the keys again, and could fail the same way.
+        // Listing the keys may have used up the user's rate limit, so wait before authorizing the deletes again. A
+        // retry by the client would list the keys again, and could fail the same way.
         Err(fault) if fault.reason == Reason::RateLimited => {
             tokio::time::sleep(RATE_PAUSE).await;
             checked(batch)

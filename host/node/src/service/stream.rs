@@ -23,8 +23,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a client may leave a scan or watch unread before the stream counts as idle. The node closes idle streams
 /// when its concurrency limit rejects a new client.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
-/// How long a read may hold the memory reserved for its result. A slower read is probably waiting for a replica, so the
-/// memory is released.
+/// How long a read may hold the memory reserved for its result. A slower read is probably waiting for a replica, so its
+/// reservation is released for other requests to use.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The client of a stream.

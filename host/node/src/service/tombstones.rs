@@ -28,8 +28,8 @@ impl Probes {
         self.known_reason(state, rule)
     }
 
-    /// Returns why tombstones are not purged, without calling a resolver. A resolver that has not been tested yet is
-    /// assumed to allow purging.
+    /// Returns why tombstones are not purged. Purging is unsafe if the resolver lets a tombstone win over a later
+    /// write. This function uses only cached tests of resolvers, and assumes that an untested resolver is safe.
     pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
         match rule {
             PurgeRule::Latest => None,

@@ -36,7 +36,8 @@ pub struct Source {
 struct Cached {
     sample: Arc<Sample>,
     taken: Instant,
-    /// The store's count of write batches and the cluster's configuration number, read just before sampling the store.
+    /// Two counters that show whether this estimate is stale: the store's count of write batches, and the cluster's
+    /// configuration number. Both were read just before the store was sampled.
     changes: (u64, u64),
 }
 
@@ -57,7 +58,7 @@ impl Cached {
 #[derive(Debug, Default)]
 pub struct Sampler {
     latest: ArcSwapOption<Cached>,
-    /// The start time of the latest attempt to sample the store, even a failed attempt. Locked during sampling.
+    /// When the latest attempt to sample the store started, even if it failed. This mutex is held during sampling.
     attempt: Arc<Mutex<Option<Instant>>>,
 }
 

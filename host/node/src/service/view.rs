@@ -28,7 +28,7 @@ pub struct PeerView {
 /// A snapshot of the node's status, which the event loop publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// The number that the cluster assigned to this start of the node. Zero until a number is assigned.
+    /// Identifies this run of the node. The cluster assigns a new number after each restart. Zero until then.
     pub incarnation: Incarnation,
     /// Whether this node has received the clock time of another member, or is the only member.
     pub hears_clocks: bool,

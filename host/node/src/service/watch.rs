@@ -47,7 +47,7 @@ pub struct Notice {
     pub(crate) _reservation: Option<Reservation>,
 }
 
-/// Starts a watch. `polls` holds the first poll for each partition.
+/// Starts a watch. `polls` holds the first request for changes to each watched partition.
 ///
 /// # Errors
 /// [`Reason::Busy`] if the node's clients would watch too many partitions.
@@ -73,8 +73,8 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
-/// A finished poll of a watch. The tuple holds the poll's index in [`Subscription::polls`], the poll's result, and the
-/// memory reserved for the result.
+/// A watch's completed request for changes: the request's index in [`Subscription::polls`], the reply, and the memory
+/// reserved for the reply.
 type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
@@ -140,8 +140,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends one long poll to a partition's owner. `at` is the poll's index in [`Subscription::polls`]. `reservation`
-    /// is the memory for the reply; only a poll that fetches changed keys needs a reservation.
+    /// Sends a request for changes (a long poll) to a partition's owner. `at` is the request's index in
+    /// [`Subscription::polls`]. `reservation` is memory for the reply, needed only if the request fetches changed keys.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {

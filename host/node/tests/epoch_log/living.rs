@@ -1,4 +1,4 @@
-//! Tests the epoch log of a formed cluster: proposals, elections, isolated nodes and snapshots.
+//! Tests the Raft log (epoch log) of a running cluster: proposals, elections, isolated nodes and snapshots.
 
 use super::net::{Cluster, create, propose_with_retry, wait};
 use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError};
@@ -71,7 +71,7 @@ async fn a_node_that_left_is_fenced_and_removed_from_raft() {
     let asked = |cluster: &Cluster| cluster.state(4).members[&NodeId(4)].state == MemberState::Leaving;
     wait("node 4 applies the request to leave", || asked(&cluster).then_some(())).await;
     let fenced = cluster.logs[&4].fenced();
-    // Record in the epoch log that node 4 has left. Outside tests, a leaving node proposes this entry itself, after
+    // Record in the Raft log that node 4 has left. Outside tests, a leaving node proposes this entry itself, after
     // delivering its hints.
     propose_with_retry(&cluster.logs[&1], Entry::Left { node: NodeId(4) }).await;
     let fence = wait("node 4 is fenced", || fenced.borrow().clone()).await;

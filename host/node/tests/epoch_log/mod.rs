@@ -1,4 +1,4 @@
-//! Tests of several epoch logs in one process, connected by an in-memory network.
+//! Tests the cluster's Raft log (epoch log) with several nodes in one process, connected by an in-memory network.
 
 mod forming;
 mod level;

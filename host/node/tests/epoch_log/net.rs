@@ -1,4 +1,4 @@
-//! An in-memory network that can isolate nodes, and a cluster of restartable epoch logs on it.
+//! An in-memory network that can isolate nodes, and a test cluster of restartable Raft nodes on that network.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 /// The timeout of every wait. No step of these tests takes nearly as long, even on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
-/// An in-memory network: the epoch log at each address, and the addresses that are isolated.
+/// An in-memory network: the Raft node at each address, and the addresses that are isolated.
 #[derive(Default)]
 pub(crate) struct Net {
     listening: Mutex<BTreeMap<String, Arc<RaftLog>>>,
@@ -171,8 +171,8 @@ impl Cluster {
         self.logs.iter().find_map(leads)
     }
 
-    /// Waits until the cluster has formed and all running nodes agree on the cluster state. That state must record the
-    /// latest start of each node.
+    /// Waits until the cluster has formed and all running nodes agree on the cluster state. If a node was restarted,
+    /// also waits until the cluster state records that restart.
     pub(crate) async fn converged(&self) -> Arc<State> {
         self.converged_without(0).await
     }

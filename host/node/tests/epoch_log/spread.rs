@@ -5,7 +5,7 @@ use mks::cluster::epoch_log::{EpochLog, Options, Timing};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// The time within which every node must apply a newly proposed epoch log entry.
+/// The time within which every node must apply a newly proposed Raft entry.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(2);
 /// How long the traffic of an idle leader is measured.
 const QUIET: Duration = Duration::from_secs(10);
@@ -24,8 +24,8 @@ struct Stats {
     bytes_each: f64,
 }
 
-/// Measures the replication latency and the traffic of the epoch log. Runs a cluster of `nodes` nodes in this process,
-/// with the default Raft timing.
+/// Measures the replication latency and the traffic of Raft. Runs a cluster of `nodes` nodes in this process, with the
+/// default Raft timing.
 async fn measure(nodes: u64) -> Stats {
     let mut cluster = Cluster::new(nodes as u32);
     for node in 1..=nodes {

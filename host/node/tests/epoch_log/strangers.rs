@@ -1,4 +1,4 @@
-//! Tests that the epoch log refuses duplicate nodes, directories of other clusters and malformed messages.
+//! Tests that the Raft layer refuses duplicate nodes, data directories of other clusters and malformed messages.
 
 use super::net::{Cluster, memory, wait};
 use bytes::Bytes;

@@ -45,8 +45,8 @@ async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
     assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
 }
 
-/// Builds a conflict for trying out a new resolver: two siblings of `key`, and the active resolver's merged value. The
-/// key is in the test keyspace "single".
+/// Builds a resolved conflict for a trial of a new resolver. `key` has the siblings "a" and "b", which the current
+/// resolver merged into "ab". The key is in the test keyspace "single".
 fn merged(key: &'static str) -> Trial {
     let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
     let mut versions = Columns::default();

@@ -301,8 +301,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Simulates an anti-entropy run that finishes at once. Two replica comparisons find no differences. One more
-/// comparison repairs records, or two more if all partitions were requested.
+/// Simulates an anti-entropy run that finishes at once. The statistics gain two replica comparisons without
+/// differences. They also gain one comparison that repaired records, or two if `partition` is `None` (all partitions).
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };

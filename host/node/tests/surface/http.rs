@@ -283,7 +283,7 @@ async fn a_browser_write_of_unknown_origin_needs_a_confirmation() {
     assert_eq!(ask_with(&node, "GET", "/set?key=a&value=b", &local, b"").await.text(), "ok\n");
 }
 
-/// Many clients read the response only after they have sent the whole request.
+/// Many clients send the whole request before they read the response. An early error response must still reach them.
 #[tokio::test]
 async fn a_refusal_reaches_a_client_that_sends_everything_first() {
     let node = FakeNode::start().await;

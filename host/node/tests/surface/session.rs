@@ -162,7 +162,8 @@ async fn a_session_reads_no_further_than_its_window() {
     while answered.len() < total {
         let open = (total - answered.len()).min(SESSION_WINDOW);
         until("the window fills", || node.held() >= open).await;
-        // Yield, so that a faulty node has time to start more operations than the session's limit allows.
+        // Yield before checking the session's limit on operations in flight. A node that ignores the limit then has
+        // time to start too many operations.
         tokio::task::yield_now().await;
         assert_eq!(node.held(), open);
         let released = node.release();
@@ -197,7 +198,7 @@ async fn two_results_are_sent_separately_if_together_they_exceed_the_client_limi
     until("both are held", || node.held() == 2).await;
     node.release();
     client.results(2).await;
-    // The fake node answers the delayed operations in reverse order.
+    // The fake node delays both gets, and then answers them in reverse order.
     client.send([(3, get("held large")), (4, get("held small"))]).await;
     until("both are held again", || node.held() == 2).await;
     node.release();
@@ -215,7 +216,7 @@ async fn reads_above_the_memory_budget_are_refused_and_writes_are_not() {
     client.results(1).await;
     client.send([(1, get(HELD)), (2, get(HELD)), (3, get(HELD)), (4, put(HELD, vec![b'x'; 200 << 10]))]).await;
     until("all are held", || node.held() == 4).await;
-    // The fake node answers the delayed operations in reverse order.
+    // Let the fake node answer the four operations that it has delayed. The last operation is answered first.
     node.release();
     let short = |result: &SessionResult| {
         let (id, word) = word(result);

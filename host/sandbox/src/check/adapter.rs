@@ -15,16 +15,16 @@ const SIZE_BITS_MAX: u64 = 16;
 /// The minimum length of a secret that the leak check searches for. A shorter secret could appear in an adapter's
 /// output by chance.
 const SECRET_BYTES_MIN: usize = 8;
-/// The number of values in a benchmark batch, and the size of each value.
+/// The number of values in a benchmark batch.
 const BATCH: usize = 64;
 const BATCH_VALUE_BYTES: usize = 1_024;
 
 /// Searches for a value that does not survive a round trip through an adapter, and for corruption that the adapter
 /// misses.
 ///
-/// If `samples` is not empty, half of the values come from it. `secrets` are the secrets that the adapter was opened
-/// with. An adapter without secrets need not detect corruption, because records have their own checksums. An adapter
-/// with a secret must detect every change made without the secret.
+/// `samples` holds optional example values, which supply half of the test values. `secrets` are the secrets that the
+/// adapter was opened with. An adapter without secrets need not detect corruption, because records have their own
+/// checksums. An adapter with a secret must detect every change made without the secret.
 ///
 /// # Errors
 /// The first counterexample that was found.

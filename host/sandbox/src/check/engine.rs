@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// A key that sorts after every key that the storage engine tests generate.
 const END: &[u8] = &[0xff; 16];
-/// The number of entries in a benchmark batch, and the size of each value.
+/// The number of entries in a benchmark batch.
 const BATCH: usize = 100;
 const VALUE_BYTES: usize = 100;
 

@@ -36,7 +36,7 @@ pub(super) fn check(component: &[u8]) -> Result<()> {
     for payload in Parser::new(0).parse_all(component) {
         match payload? {
             Payload::ModuleSection { .. } | Payload::ComponentSection { .. } => nested += 1,
-            // Estimate the nesting depth of the types from the raw bytes first. The type parser is recursive, so deep
+            // Estimate the nesting depth of the WebAssembly types before parsing them. The parser is recursive, so deep
             // nesting could overflow its stack.
             Payload::ComponentTypeSection(types) => check_depth(declared_depth(component.get(types.range())))?,
             _ => {}
@@ -245,9 +245,9 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // The plugin imports a core WebAssembly module, which is forbidden. A later check rejects that import with
-            // a clear message. Until then, assume that the module has the maximum size, so that instantiating it
-            // exceeds the size limit.
+            // The plugin imports a core WebAssembly module, whose size is unknown. Assume the maximum size, so that
+            // instantiating the module exceeds the size limit. A later check rejects the import itself with a clear
+            // message.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }

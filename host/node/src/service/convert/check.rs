@@ -125,7 +125,7 @@ impl<'a> Checker<'a> {
         self.typed_write(Operation::Apply { key, operation: request.operation }, request.options, keyspace)
     }
 
-    /// Validates and authorizes the replacement of a CRDT value by a stored state.
+    /// Validates and authorizes a request that replaces a CRDT value with a state that the client supplies.
     ///
     /// # Errors
     /// Fails if the request is invalid or not permitted.

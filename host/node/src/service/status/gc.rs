@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 
 /// The node warns if tombstone GC lags by more than this many epochs (numbered cluster configurations).
 ///
-/// Some lag is normal. GC waits until each member reports that an epoch's writes and hints are finished. A member needs
-/// two epochs for that, or up to four after a restart.
+/// Some lag is normal. GC waits until each member reports that an epoch's writes and hints are finished. That report
+/// takes two epochs, or up to four after a restart.
 ///
-/// Only epochs that the periodic timer starts count as lag, because configuration changes can start many epochs within
-/// seconds.
+/// A timer starts new epochs periodically, and only these epochs count as lag. Configuration changes also start epochs,
+/// but they can start many within seconds.
 const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
@@ -93,8 +93,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node holds up tombstone GC. GC waits until every node reports that its writes and hints from the
-/// given epoch are finished.
+/// Explains why this node holds up tombstone GC. GC waits until every node has finished the writes and hints of the
+/// given epoch (a numbered cluster configuration), and has reported that.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

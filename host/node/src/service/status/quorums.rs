@@ -1,4 +1,4 @@
-//! Warnings about missing quorums: for requests through this node, and for the epoch log.
+//! Warnings about missing quorums: of replicas for this node's requests, and of Raft voters for configuration changes.
 
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;

@@ -17,12 +17,14 @@ use std::ops::ControlFlow;
 pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
 /// One partition key may use 1/`KEY_SHARE` of the read budget for sampling. The key's remaining sort keys are skipped.
 const KEY_SHARE: u64 = 4;
-/// Sampling the store is too expensive to repeat for each request if it uses 1/`COSTLY_SHARE` of the read budget.
+/// A sample of the store counts as expensive if it uses at least 1/`COSTLY_SHARE` of the read budget. An expensive
+/// sample is not repeated for each request.
 const COSTLY_SHARE: u64 = 10;
-/// A size estimate has missed data if the storage engine reports over `MISSED_FACTOR` times as many records and bytes.
+/// A size estimate counts as too low if the storage engine reports more than `MISSED_FACTOR` times the estimated
+/// records and bytes.
 const MISSED_FACTOR: u64 = 4;
 
-/// The number of records and bytes that a scan has read, or may read.
+/// The cost of a scan in records and bytes read. Also used for the scan's read budget.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     records: u64,
@@ -41,7 +43,7 @@ impl Cost {
     }
 }
 
-/// The sizes of some records of one keyspace. Bytes include keys and metadata, before compression.
+/// A key count and byte counts within one keyspace. Bytes include keys and metadata, before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// The number of keys that have a value. Each pair of partition key and sort key counts as one key.
@@ -91,8 +93,8 @@ pub struct Estimate {
 pub struct Sample {
     /// The size estimate of each keyspace. A keyspace is missing if the scan reached none of its partitions.
     pub keyspaces: BTreeMap<KeyspaceId, Estimate>,
-    /// Whether the storage engine holds far more data than was estimated. One cause is a large partition key that the
-    /// scan did not reach.
+    /// Whether the storage engine holds far more data than was estimated. This can happen if one partition key has many
+    /// records, and the sample does not include that key.
     pub has_missed_data: bool,
     /// The earliest expiry time among the values that were read, in Unix milliseconds.
     pub(super) next_expiry_ms: u64,
@@ -104,8 +106,8 @@ pub struct Sample {
 #[derive(Debug, Default)]
 struct Tally {
     totals: Totals,
-    /// The size of the first partition key that was too large to read completely. This size is not extrapolated,
-    /// because the key may be the only large one.
+    /// The records read under the first partition key that had too many records to read completely. These totals are
+    /// not extrapolated, because the key may be the only large one.
     outlier: Option<Totals>,
     /// The number of buckets read.
     buckets: u64,
@@ -226,7 +228,8 @@ impl Scan {
             tally.outlier = Some(std::mem::take(&mut self.run.totals));
         }
         self.end_run();
-        // The prefix ends with the terminator of the partition key, 00 01.
+        // The records of a partition key share a prefix that ends with the bytes 00 01. Incrementing the last byte
+        // gives a storage key that sorts after all those records.
         if let Some(last) = next.last_mut() {
             *last += 1;
         }

@@ -8,7 +8,7 @@ use mks_logic::protocol::operation::OperationKind;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
 
-/// The number of keys that one call deletes if the client sets no limit.
+/// The maximum number of keys that one range delete request removes if the client sets no limit.
 const LIMIT_DEFAULT: u32 = 500;
 
 impl Checker<'_> {

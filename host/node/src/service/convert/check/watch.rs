@@ -12,7 +12,7 @@ use mks_logic::protocol::watch::{Cursor, Poll};
 use mks_proto::v1::{self, Scope};
 
 impl Checker<'_> {
-    /// Validates and authorizes a watch. Returns the initial poll request for each watched partition.
+    /// Validates and authorizes a watch. Returns the first request for changes to each watched partition.
     ///
     /// # Errors
     /// Fails if the request is invalid or not permitted.
