@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// Values are split into parts of at most this many bytes, because adapter plugins have little memory.
 const PART_BYTES: usize = 1 << 20;
 
-/// Limit on the total size of the values in one adapter call, measured before encoding, bytes.
+/// Maximum total bytes of the values in one call to an adapter, measured before encoding.
 const CALL_BYTES: usize = 1 << 20;
 
 /// Entries that a scan decodes in its first adapter call (`MIN`). The number doubles with each call, up to `MAX`.
@@ -248,7 +248,7 @@ struct Calls {
 }
 
 impl Calls {
-    /// Adds all parts of one value to the adapter calls. `bytes` is the value's length before encoding.
+    /// Queues all parts of one value for the adapters to process. `bytes` is the value's length before encoding.
     fn add_parts<'a>(&mut self, table: Table, key: &[u8], parts: impl Iterator<Item = &'a [u8]>, bytes: usize) {
         let count = parts_of(bytes);
         for (i, part) in parts.enumerate() {

@@ -10,14 +10,14 @@ use std::time::Duration;
 /// Bytes that a scan for live data reads between two pauses of the rate limit.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
 
-/// Upper estimate of what an SSTable stores for an entry besides its key and value, bytes.
+/// Upper estimate of the bytes that an SSTable stores for an entry besides its key and value.
 const ENTRY_BYTES: u64 = 16;
 
 /// The size and the entry counts of one table, in the engine's files and memtables together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) bytes: u64,
-    /// All entries, including overwritten values and the engine's tombstones.
+    /// The number of entries, including overwritten values and the engine's tombstones.
     pub(crate) entries: u64,
     pub(crate) tombstones: u64,
 }
@@ -55,7 +55,8 @@ impl Closing {
 pub(crate) struct Plan {
     /// The tables to rewrite without their deleted data.
     pub(crate) tables: Vec<Table>,
-    /// If set, the engine replaces its active journal (write-ahead log) if the journal has at least this many bytes.
+    /// The size in bytes from which the compaction also replaces the journal (write-ahead log). `None`: keep the
+    /// journal.
     pub(crate) journal_bytes_min: Option<u64>,
 }
 
@@ -97,7 +98,7 @@ impl Compaction {
 
     /// Calls `rewrite` for each table that must be compacted. `rewrite` returns the table's previous size in bytes.
     pub(crate) fn each_table(&self, rewrite: impl Fn(Table) -> Result<u64, StoreError>) -> Result<(), StoreError> {
-        // A table without space for its compaction must not keep the other tables from freeing theirs.
+        // If the disk is too full to compact one table, still compact the other tables, which may free space.
         let mut outcome = Ok(());
         for table in &self.plan.tables {
             let before = self.done_bytes.load(Ordering::Relaxed);

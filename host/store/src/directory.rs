@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 /// Prefix of a plugin engine's name in the file that records which engine wrote a store.
 const COMPONENT: &str = "component ";
 
-/// Free space that a store must leave on the disk, bytes: `reserve_bytes`, or more if fjall's compactions need more.
+/// Returns the bytes that a store must leave free on disk: `reserve_bytes`, or more if fjall's compactions need more.
 pub(crate) fn reserve(options: &Options) -> u64 {
     match options.engine {
         Engine::Fjall if options.reserve_bytes > 0 => options.reserve_bytes.max(fjall::compaction_bytes(options)),

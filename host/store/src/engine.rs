@@ -16,7 +16,7 @@ pub const VALUE_BYTES_MAX: usize = 256 << 20;
 /// Exclusive upper bound of callers' keys. The store reserves higher keys for its markers that detect lost writes.
 pub const KEYS_END: &[u8] = &[0xff; 16];
 
-/// Overhead counted for each change in addition to its key and value, bytes. It lets a flood of deletes be throttled.
+/// Bytes counted for each change in addition to its key and value, so that a flood of deletes is throttled too.
 const CHANGE_BYTES: usize = 64;
 
 /// A bulk copy pauses while the write backlog ([`Engine::pressure`]) of the target engine is above this value.

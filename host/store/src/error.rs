@@ -27,7 +27,7 @@ pub enum OpenError {
         /// The id of the process that holds the lock, if known.
         process: Option<u32>,
     },
-    /// The directory was written by an engine that this binary lacks, so its data can't be migrated.
+    /// The store can't be migrated, because this binary lacks the engine that wrote the store.
     #[error("{} has data of {found}, an engine that is not part of this binary, so they can't be copied to {asked}. \
         Start a binary that has both (`cargo build --release --features rocksdb`), or go back to {found}",
         directory.display())]

@@ -49,8 +49,8 @@ pub(crate) fn make_directories(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Disk usage of the files in `directory`, optionally only of those with `extension`, bytes. Unreadable entries count
-/// as 0.
+/// Returns the bytes on disk of the files in `directory`. With `extension`, only files with that extension count.
+/// Unreadable entries count as 0.
 pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
     let Ok(entries) = fs::read_dir(directory) else { return 0 };
     entries
@@ -63,8 +63,7 @@ pub(crate) fn bytes_of(directory: &Path, extension: Option<&str>) -> u64 {
         .sum()
 }
 
-/// Disk usage of a file, or of a directory with all its contents, as `du` reports it, bytes. Unreadable entries count
-/// as 0.
+/// Returns the bytes on disk of a file or a whole directory tree, like `du`. Unreadable entries count as 0.
 pub(crate) fn allocated_bytes(path: &Path) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else { return 0 };
     let entries = metadata.is_dir().then(|| fs::read_dir(path).ok()).flatten().into_iter().flatten().flatten();
@@ -91,7 +90,7 @@ impl DirectorySize {
         Self { directory: directory.canonicalize().unwrap_or_else(|_| directory.to_owned()), last: Mutex::new(None) }
     }
 
-    /// Returns the disk usage in bytes, possibly from the cache. Pass a new `generation` to invalidate the cache.
+    /// Returns the disk usage in bytes, possibly cached. If `generation` differs from the last call, measures again.
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
         let (mut last, began) = (lock(&self.last), Instant::now());
         if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {

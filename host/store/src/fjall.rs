@@ -49,9 +49,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use write_back::{PacingFilter, WriteBack};
 
-/// All keyspaces flush when fjall's full journals reach this total size, bytes. The value is fjall's minimum, and the
-/// size of one journal. Replaying journals takes most of the startup time, and this limit usually leaves only one to
-/// replay.
+/// All keyspaces flush when fjall's full journals total this many bytes. The value is fjall's minimum, and the size of
+/// one journal. Replaying journals takes most of the startup time, and this limit usually leaves only one to replay.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
 /// Minimum number of fjall workers.
@@ -241,7 +240,8 @@ fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
 
-/// Free space that compactions may need, bytes. A compaction that runs out of space stops the database and the node.
+/// Returns the free bytes that compactions may need. A compaction that runs out of space stops the database and the
+/// node.
 pub(crate) fn compaction_bytes(options: &Options) -> u64 {
     COMPACTED_TABLES * table_bytes(options)
 }
@@ -360,9 +360,9 @@ impl Engine for Fjall {
     fn sync(&self) -> Result<(), StoreError> {
         // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
         self.journal_sync.sync()?;
-        // fjall's `persist` writes nothing here, but fails if a worker thread of fjall has failed. So the call also
-        // reports a write error in a journal that the store has not yet opened for syncing. An error is missed only in
-        // the moment before the worker marks the database as failed.
+        // `persist` writes nothing here. It only checks whether a worker thread of fjall has failed, for example on a
+        // journal that the fsync above did not cover. The check misses a failure only if the worker has not recorded it
+        // yet.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

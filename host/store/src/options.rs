@@ -164,8 +164,8 @@ pub struct ShadowOptions {
     /// `directory`, `reserve_bytes` and `shadow` are ignored. The mirror is stored inside the primary store's
     /// directory, and keeps twice the primary's `reserve_bytes` free.
     pub engine: Options,
-    /// Limit on the writes queued for the shadow (mirror) engine, bytes. An overflow stops that engine. An empty queue
-    /// accepts a batch of any size.
+    /// Maximum bytes of writes queued for the shadow (mirror) engine. If the queue overflows, the shadow engine stops.
+    /// An empty queue accepts a batch of any size.
     pub queue_bytes_max: u64,
     /// Rate limit for copying the primary store's existing data to the shadow (mirror) engine.
     pub fill_bytes_per_second: u64,
@@ -203,7 +203,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Smallest memtable size, bytes. With less, the engine would flush constantly.
+    /// Minimum memtable size in bytes. With smaller memtables, the engine would flush constantly.
     pub(crate) const MEMTABLE_BYTES_MIN: u64 = 64 << 10;
 
     /// Whether `engine` is built into this binary or provided by a plugin in `components`.

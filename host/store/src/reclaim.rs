@@ -26,12 +26,12 @@ const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 /// Pause before a failed compaction is retried. Further deletes and a full disk shorten the pause.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// A table is compacted when 1/`SHARE` of it is deleted data. So freeing one byte rewrites at most three live bytes.
+/// A table is compacted when a quarter of it is deleted data. So freeing one byte rewrites at most three live bytes.
 const SHARE: u64 = 4;
 /// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
 const SHARE_LOW: u64 = 16;
-/// On a full disk, even a table with a tiny share of deleted data is compacted. The pause before such a compaction is
-/// this many times the duration of the previous compaction.
+/// The pause between compactions on a full disk, as a multiple of the previous compaction's duration. Applies to tables
+/// with only a tiny share of deleted data, which are compacted only when the disk is full.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
 /// Minimum bytes of deleted data that justify a compaction.
@@ -39,9 +39,9 @@ const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// This many tombstones slow down the scans of a small table, so they justify a compaction however small they are.
 const TOMBSTONES_MIN: u64 = 1_000;
 
-/// The engine's journal is replaced when no compaction has been due for this long, which means that deletes have ended.
+/// After this long with no compaction due, deletes are assumed to have ended. The engine's journal is then replaced.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-/// Minimum size at which a journal is replaced automatically, bytes. fjall writes up to 64 MB to replace a journal.
+/// A journal is replaced automatically only if it has this many bytes, since fjall writes up to 64 MB to replace one.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
@@ -54,7 +54,7 @@ pub(crate) struct Reclaimer {
 
 #[derive(Default)]
 struct Shared {
-    /// Deleted bytes that the caller has reported, and that no finished compaction covers.
+    /// Bytes that the caller has reported as deleted, and that still await compaction.
     reported_bytes: AtomicU64,
     state: Mutex<State>,
     closing: Arc<Closing>,

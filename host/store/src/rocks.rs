@@ -31,10 +31,10 @@ const MEMTABLES_MAX: i32 = 4;
 /// Target size of SST files and blob files, bytes.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// RocksDB's default limit of the input of one compaction, bytes.
+/// RocksDB's default for the maximum number of bytes that one compaction reads.
 const COMPACTION_BYTES: u64 = 25 * FILE_BYTES;
 
-/// Size at which RocksDB rewrites its manifest, which grows with each flush and compaction, bytes.
+/// RocksDB rewrites its manifest file at this size in bytes. The manifest grows with each flush and compaction.
 const MANIFEST_BYTES_MAX: usize = 4 << 20;
 /// Disk space for the manifest is preallocated in steps of this many bytes.
 const MANIFEST_STEP_BYTES: usize = 256 << 10;
@@ -83,7 +83,7 @@ impl Rocks {
         Ok(files.into_iter().filter(|file| file.column_family_name == table.name()).collect())
     }
 
-    /// Sets the input limit of one compaction, and the share of the oldest blob files that compactions rewrite.
+    /// Sets how many bytes one compaction may read, and what share of the oldest blob files compactions rewrite.
     fn set_limits(&self, table: Table, compaction_bytes: u64, blob_share: &str) -> Result<(), StoreError> {
         let bytes = compaction_bytes.to_string();
         let options = [("max_compaction_bytes", bytes.as_str()), ("blob_garbage_collection_age_cutoff", blob_share)];
@@ -260,8 +260,8 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
-    // Keep index and filter blocks in the block cache; otherwise memory grows with the number of files. Partition them,
-    // so that a read loads only one part. Unpartitioned, they take 1 MB per file and overflow the cache of a large
+    // Keep index and filter blocks in the block cache; otherwise memory grows with the number of files. Partition these
+    // blocks, so that a read loads only one part. Whole blocks take 1 MB per file, and overflow the cache of a large
     // store.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);

@@ -61,8 +61,8 @@ pub(crate) struct ShadowSetup {
 
 /// Determines whether an existing shadow (mirror) store is in sync. Must run before the primary's first write.
 ///
-/// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the disk space that the primary
-/// keeps free, bytes.
+/// If no shadow is configured, this deletes the files of an earlier one. `reserve` is the number of bytes that the
+/// primary keeps free on disk.
 pub(crate) fn prepare(
     home: &StoreDirectory<'_>,
     asked: Requested<'_>,
@@ -94,7 +94,7 @@ pub(crate) fn prepare(
     }))
 }
 
-/// Returns the primary's write position (beacon number) at which the shadow engine was in sync at shutdown. Returns
+/// Returns the primary's write position at the last shutdown, if the shadow (mirror) engine was in sync then. Returns
 /// `None` if the file that records this position is missing or invalid.
 pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {

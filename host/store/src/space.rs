@@ -96,7 +96,7 @@ impl SpaceMonitor {
         self.set_aside.store(bytes, Ordering::Relaxed);
     }
 
-    /// Reduces the space that is set aside for a compaction, which has written `bytes`.
+    /// Subtracts the `bytes` that a compaction has written from the disk space reserved for its output.
     pub(crate) fn use_set_aside(&self, bytes: u64) {
         self.set_aside(self.set_aside.load(Ordering::Relaxed).saturating_sub(bytes));
     }
@@ -104,8 +104,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // The disk counts as exhausted only when an eighth of the reserved space is left. The tombstones of deletes
-            // may fill half of the reserved space before compactions free any.
+            // Deletes may fill half of the reserved space with tombstones before a compaction frees anything. So the
+            // disk counts as exhausted only when less than an eighth of the reserved space is left.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,
@@ -117,7 +117,7 @@ impl SpaceMonitor {
         self.free().ok().map(|free_bytes| DiskSpace { free_bytes, reserve_bytes: self.reserve })
     }
 
-    /// Whether free disk space is below the reserved amount right now. Returns false if it can't be read.
+    /// Whether free disk space is below the reserved amount right now. Returns false if the free space can't be read.
     pub(crate) fn is_below_reserve(&self) -> bool {
         self.free().is_ok_and(|free| free < self.reserve)
     }
@@ -127,7 +127,7 @@ impl SpaceMonitor {
         self.short.load(Ordering::Relaxed)
     }
 
-    /// Free space of the file system, bytes.
+    /// Returns the free bytes of the file system.
     ///
     /// # Errors
     /// [`StoreError::Io`] if `statvfs` fails.

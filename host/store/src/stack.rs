@@ -9,7 +9,8 @@ use std::sync::Arc;
 /// Format version of a store with a native engine and no adapters. It covers the directory layout and reserved keys.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Format version of a store with adapters. A release without adapter support would misread its values, and rejects it.
+/// Format version of a store with adapters. Releases without adapters reject this version, as they would misread
+/// values.
 pub(crate) const FORMAT_ADAPTED: u32 = 2;
 
 /// Format version of a store whose engine is a plugin, with or without adapters.

@@ -79,7 +79,7 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
-        // If `live/` and `replaced/` both exist, `building/` can only hold a migrated copy that was never used.
+        // The old store and the migrated store both exist. So `building/` can only hold a further, unused copy.
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -137,11 +137,11 @@ pub(crate) fn swap(
         return Err(OpenError::WrongEngine { directory: home.directory.to_owned(), found, asked: to });
     }
     let chain = chain_of(home, &found, asked)?;
-    // Free the space of a copy that an earlier attempt left behind.
+    // Delete the copy of the store that an earlier migration attempt may have left, to free its space.
     remove_building(home)?;
     let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
-    // Delete any store left by an earlier migration, because the next migration reuses those directories. This is safe,
-    // as the current store has opened.
+    // Delete any store left by an earlier migration, because this migration reuses `building/` and `replaced/`. This is
+    // safe, as the current store has opened.
     remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve);

@@ -92,7 +92,7 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     let directory = home.shadow();
     let shadow_home = StoreDirectory { directory: &directory };
     shadow::take_mark(&home)?;
-    // Promote the shadow store with the same renames as an engine migration, so that its crash recovery applies.
+    // Promote the shadow store with the renames that an engine migration uses, so the same crash recovery works.
     swap::remove_old_stores(&home)?;
     home.rename(&shadow_home.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;

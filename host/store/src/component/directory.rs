@@ -34,7 +34,7 @@ struct State {
     /// Files that were written since their last fsync.
     unsynced: Vec<Arc<Opened>>,
     names_unsynced: bool,
-    /// Set after a failed fsync, and never cleared. A retry could succeed although the data is lost.
+    /// Whether an fsync has failed. Never cleared, because a second fsync could succeed although the data is lost.
     failed: bool,
 }
 
@@ -233,8 +233,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // The file is synced and the plugin can't write during this call, so remove the file from the list of unsynced
-        // files. That list keeps files open, which would keep a deleted file's space allocated.
+        // Remove the file from the list of unsynced files. This is safe, because the plugin can't write during this
+        // call. A listed file stays open, so deleting it would not free its space.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }
@@ -296,8 +296,8 @@ mod tests {
         let (home, files) = directory();
         files.create("a.log").unwrap();
         files.append("a.log", b"one").unwrap();
-        // Simulate a partial write: the file is longer than its cached length. The read-only descriptor makes
-        // truncation fail too.
+        // Simulate a partial write: make the file longer than its cached length. Open the file read-only, so that both
+        // appending and truncating fail.
         fs::write(home.path().join("a.log"), "one and").unwrap();
         let file = File::open(home.path().join("a.log")).unwrap();
         let broken = Used { file: Arc::new(Opened { file, length: AtomicU64::new(3) }), last: 0 };

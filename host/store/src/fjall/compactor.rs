@@ -1,7 +1,7 @@
 //! Runs overdue compactions that fjall fails to schedule.
 //!
 //! fjall tries to compact only after a flush, and does not retry if the levels are busy at that moment. So level 0 can
-//! stay full. The writers that it blocks then never cause the next flush.
+//! stay full, which blocks writers. Without writes, the next flush never comes.
 
 use super::{catch_corruption, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// While a long merge occupies the usual target level, level 0 is merged into level 1 at this many sorted runs.
+/// Sorted runs in level 0 at which they are merged into level 1, if a long merge blocks their usual, deeper target
+/// level.
 const RUNS_DIVERTED: usize = 6;
 /// Interval at which level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);

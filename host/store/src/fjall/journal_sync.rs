@@ -115,8 +115,8 @@ fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> i
     Ok(())
 }
 
-/// Opens a journal. Returns `None` if fjall has just deleted it; its entries are then flushed, and a newer journal
-/// exists.
+/// Opens a journal. Returns `None` if fjall has just deleted the file. In that case, the journal's entries are already
+/// flushed, and a newer journal exists.
 fn open(path: &Path) -> io::Result<Option<File>> {
     match File::open(path) {
         Ok(journal) => Ok(Some(journal)),
@@ -140,7 +140,7 @@ mod tests {
         trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold again after the sync");
         // Make the fsync fail, by putting a socket where a journal file is expected.
         std::os::unix::net::UnixListener::bind(directory.path().join("2.jnl")).expect("a socket");
-        // This write starts the background sync, and may already return its error.
+        // This call starts the background fsync, and may already report that the fsync has failed.
         let _ = trail.wrote(1);
         let begin = std::time::Instant::now();
         while trail.wrote(0).is_ok() {

@@ -33,9 +33,9 @@ pub(super) struct Maintenance {
     keyspaces: Vec<Keyspace>,
     /// Number of SSTables that fjall had begun to write as of the last commit.
     begun: AtomicU64,
-    /// The latest time before which all deleted files are known to be freed.
+    /// All files that fjall deleted before this time have had their disk space freed.
     trash_emptied: Arc<Mutex<Instant>>,
-    /// The reference count is above 1 while a merge runs that frees the space of deleted data.
+    /// Tracks merges that free the space of deleted data. Each running merge holds a clone of this `Arc`.
     merges: Arc<()>,
     /// Dropping these senders stops the threads. They are `None` only during `drop`.
     trash: Option<Sender<TrashTask>>,

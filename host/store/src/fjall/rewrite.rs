@@ -34,7 +34,7 @@ const SPLIT_FILES_MAX: usize = 2;
 const FILLER_KEY: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0filler";
 /// Bytes by which one write pads the journal.
 const FILLER_BYTES: u64 = 1 << 20;
-/// fjall starts a new journal at the first flush after the active journal has exceeded this size, bytes.
+/// Once the active journal exceeds this many bytes, fjall starts a new journal at the next flush.
 const JOURNAL_BYTES: u64 = 64_000_000;
 
 /// Interval at which a compaction checks whether a flush, or another compaction, has ended.
@@ -130,7 +130,7 @@ pub(super) struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     pub(super) fn run(&self) -> Result<(), StoreError> {
-        // Files that fjall's own compactions have replaced may be what fills the disk.
+        // First free the files that fjall's own compactions have made obsolete, because they may fill the disk.
         if self.compaction.space.free()? > 2 * self.fjall.memtable_bytes {
             self.release()?;
         }
@@ -176,8 +176,8 @@ impl Rewrite<'_> {
 
     /// Flushes all memtables, and frees the replaced files.
     ///
-    /// After a flush, fjall's workers run several overdue compactions at once, and the input files of all stay on disk.
-    /// So on a nearly full disk, this function first runs the overdue compactions one by one.
+    /// After a flush, fjall's workers run several overdue compactions at once. Each keeps its input files on disk while
+    /// it runs. So on a nearly full disk, this function first runs the overdue compactions one by one.
     fn flush_all(&self) -> Result<(), StoreError> {
         for table in Table::ALL {
             let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
@@ -198,7 +198,7 @@ impl Rewrite<'_> {
         self.release()
     }
 
-    /// Waits until no snapshot predates this call, and until the files that earlier compactions replaced are freed.
+    /// Waits until all earlier snapshots are closed, and the files that earlier compactions replaced are freed.
     ///
     /// fjall keeps replaced files until a memtable is rotated after a later write.
     fn release(&self) -> Result<(), StoreError> {
@@ -295,12 +295,13 @@ impl Rewrite<'_> {
                 }
                 let files = ids(keyspace, upper).len();
                 let refused_bytes = self.merge_in_steps(table, upper)?;
-                // A partial merge skips files that extend beyond the key range of the next level. Leave such files in
-                // place if at least half of the level's files were merged.
+                // Merging in steps skips files that extend beyond the key range of the next level. Accept these
+                // leftover files if at least half of the level's files were merged.
                 if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
                 }
-                // Merge the next level further down first. That shrinks this merge, so its output may then fit on disk.
+                // First move the data of level `upper + 1` down. Merging `upper` into that level then needs less disk
+                // space.
                 if !is_last {
                     let below = ids(keyspace, upper + 1).len();
                     self.merge_in_steps(table, upper + 1)?;
@@ -370,8 +371,8 @@ impl Rewrite<'_> {
         for _ in 0..steps_max {
             let Some(input) = smallest_step(keyspace, upper) else { break };
             let bytes = bytes_of(&input);
-            // If the input is far larger than level `upper`, fjall may merge level 0 instead. So require disk space for
-            // the whole input. A merge into the last level does not have this risk.
+            // If this step's input files are far larger than level `upper`, fjall may merge level 0 instead. So require
+            // disk space for all input files. A merge into the last level does not have this risk.
             let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
             if is_risky || self.make_space(&input, upper + 1)?.is_none() {
                 return Ok(Some(bytes));

@@ -27,7 +27,8 @@ pub(super) struct Trash {
 }
 
 impl Trash {
-    /// Keeps a file open, so that its space can be freed gradually after its deletion. Ignores missing and known files.
+    /// Keeps a file open, so that its space can be freed gradually after its deletion. Does nothing if the file is
+    /// missing or already held open.
     pub(super) fn hold(&mut self, path: &Path) {
         if self.held.iter().any(|(held, _)| held == path) {
             return;

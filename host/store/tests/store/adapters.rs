@@ -17,8 +17,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// A mock storage adapter that XORs each value with `mask`. The output starts with the mask, which identifies values of
-/// another adapter. It ends with a checksum of the row's name and value, which detects corruption.
+/// A mock storage adapter that XORs each value with `mask`. The output starts with the mask, to detect values that were
+/// encoded with another mask. The output ends with a checksum of the row's name and value, to detect corruption.
 #[derive(Default)]
 struct Mask {
     form: String,
@@ -256,7 +256,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
     }
 }
 
-/// Runs `work` on the store without its adapters, by temporarily editing the file that records them.
+/// Opens the store without adapters and runs `work`. The adapters are temporarily removed from the store's marker file.
 fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
@@ -347,8 +347,8 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // A crash may also leave `building/`: an earlier release could start a second migration, and fail before it
-        // switched to the copy.
+        // A crash may also leave a third store in `building/`. Older releases could start a second migration, and fail
+        // before switching to the new copy.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();

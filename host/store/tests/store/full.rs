@@ -169,7 +169,7 @@ fn fjall_reserves_space_for_compactions_even_if_the_reserve_is_tiny() {
         store.apply(history::batch(1), Durability::Sync).expect("the disk has free space");
         drop(store);
         let ballast = ballast(&disk.path, 40 << 20);
-        // The reserved disk space depends on the memtable size at creation, so a smaller setting does not lower it.
+        // The reserved disk space depends on the memtable size at creation. A smaller size now must not reduce it.
         let store = open(&Options { memtable_bytes: 128 << 10, ..options }).unwrap();
         let refused = store.apply(history::batch(2), Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");

@@ -155,7 +155,7 @@ impl State {
         Ok(())
     }
 
-    /// Counts down to the scheduled power cut if the renamed inode `ino` is a directory. Returns the cut when it is
+    /// Counts a rename of `ino` towards the scheduled power cut; only directories count. Returns the cut when it is
     /// due.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))

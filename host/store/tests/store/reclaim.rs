@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: u64 = 16 << 10;
 /// Number of values that make up 16 MiB.
 const KEYS: u64 = 1_024;
-/// The first key number of the small test records. Their keys begin with a hash, and their values have 1 KiB.
+/// Test records numbered `SMALL` or higher have values of only 1 KiB, and keys that begin with a hash.
 const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
 const FIXED_BYTES: u64 = 4 << 20;
@@ -229,7 +229,7 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        // Reserve as much disk space as 24 SSTables of fjall take, which is the ratio of the default options.
+        // Reserve the disk space of 24 fjall SSTables, as the default options do with their larger SSTables.
         let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
         fill(&*store, deleted.start..live.end);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.

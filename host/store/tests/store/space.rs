@@ -6,7 +6,7 @@ use mks_logic::port::{Change, Durability, Table};
 use mks_store::{Options, open};
 
 const KEYS: u64 = 20_000;
-/// Length of a key, bytes. Such long keys fill many SSTables, even if the values are stored in separate blob files.
+/// Keys are long, so that they fill many SSTables even if the values are stored in separate blob files.
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 3 << 10;
 /// Average number of writes per key.

@@ -92,7 +92,7 @@ fn a_migration_can_be_cancelled_at_any_point_without_any_change() {
     }
 }
 
-/// A store directory as a crash would leave it, assembled from copies of stores under the given names.
+/// A store directory as a crash would leave it. Each subdirectory, such as `live`, is a copy of a prepared store.
 struct Crashed(tempfile::TempDir);
 
 impl Crashed {
@@ -232,7 +232,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
         let cuts = (1..=RENAMES).flat_map(|rename| [(rename, false), (rename, true)]);
         let cuts = cuts.chain([(RENAMES + 1, false)]).flat_map(|cut| [(cut, false), (cut, true)]);
         for ((rename, after), torn) in cuts {
-            // fjall needs the fsync of a new file to persist its directory entry, which POSIX does not guarantee.
+            // fjall assumes that syncing a new file also persists its directory entry. Linux does that; POSIX need not.
             let disk = PowerDisk::new(u64::from(rename)).like_linux();
             let Some(session) = disk.mount(mountpoint.path()) else { return };
             fill(from, &directory);
