@@ -73,7 +73,7 @@ pub struct Clients {
     retries: Rng,
     /// Whether the workload sends data type operations.
     typed: bool,
-    /// Decides which values get a lifetime, and which operations on data types become deletes.
+    /// Randomly decides which values get an expiry time, and which CRDT operations become deletes.
     endings: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
@@ -156,8 +156,8 @@ impl Clients {
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            // Check that the retry is prompt. A late retry acts like a new write, so it could bring back a value that
-            // another client has deleted.
+            // Check whether the client's retry would come soon after the first attempt. A late retry acts like a new
+            // write, so it could bring back a value that another client has deleted.
             let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
             alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
@@ -247,8 +247,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
-    /// The simulator sends requests of its own to verify the cluster. Returns the values and the causal context that
-    /// these requests last saw for the key with index `at`.
+    /// Returns the values and the causal context that the simulator's own verification requests last saw for a key.
+    /// `at` is the index of the key.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -342,7 +342,7 @@ fn context_to_send(context: Context, plan: &Plan) -> Context {
     context.spans().iter().map(|span| Span { first: 1, ..*span }).collect()
 }
 
-/// Makes a request id. The id of a data type operation is a UUIDv7, which contains its creation time.
+/// Makes a request id. The id of a CRDT operation is a UUIDv7, which contains its creation time.
 fn id(number: u64, sim: &SimState) -> u128 {
     let made_ms = u128::from(START_MS + sim.now_us / MS);
     let uuid = made_ms << 80 | 7 << 76 | 2 << 62 | u128::from(number >> 2);
@@ -385,11 +385,10 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
 
 /// Whether `machine` would recognize a retry of `request` as a duplicate.
 ///
-/// For a put or delete, the machine must own the key. Only the owner that coordinated the write knows the request id,
-/// and a non-owner may forward the retry to another owner.
+/// A retried put or delete is recognized only by the owner that coordinated the first attempt. So `machine` must own
+/// the key: a non-owner may forward the retry to a different owner.
 ///
-/// Returns false for batches. If an owner has restarted, a retry would write that owner's acknowledged items a second
-/// time.
+/// Returns false for batches. If an owner has restarted, retrying a batch would write that owner's items twice.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
@@ -435,7 +434,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // Range reads, scans and watches name no individual keys, so the result is empty. `lists::parts` computes the
+        // Return no keys, because range reads, scans and watches name no individual keys. `lists::parts` computes the
         // keys that a range read or scan covers.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
         Operation::PutState { .. } => unreachable!("no workload imports states"),

@@ -18,7 +18,7 @@ impl SharedDigests {
         DigestTable::open(store, keyspaces).map(|table| Self(Mutex::new(table)))
     }
 
-    /// Sets each keyspace's replication factor in the anti-entropy hashes, which are kept separately for each factor.
+    /// Updates each keyspace's replication factor. The node keeps separate anti-entropy hashes for each factor.
     pub fn set_replication(&self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.with_digests(|table| table.set_keyspaces(keyspaces));
     }

@@ -21,8 +21,8 @@ pub enum DiskFault {
     Writes(StoreError),
     /// Writes and point reads fail with this error.
     ReadsAndWrites(StoreError),
-    /// The next fsync fails, and the store stops until it is reopened. The flag is true if the failed writes still take
-    /// effect.
+    /// The next fsync fails, and the store stops until it is reopened. Holds true if the writes that were being synced
+    /// still take effect.
     Fsync(bool),
 }
 
@@ -162,7 +162,7 @@ impl Disk {
         self.state().fault = DiskFault::None;
     }
 
-    /// Reopens the store when the node restarts. A store that a failed fsync had stopped then works again.
+    /// Reopens the store when the node restarts. A failed fsync stops the store until this call.
     pub fn open(&self) {
         self.state().stopped = false;
     }

@@ -46,9 +46,8 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Find the id of the newest temporary keyspace, even if that keyspace was dropped. Delayed writes use this id.
-        // Before the first temporary keyspace is created, the newest id belongs to the main keyspace and must not be
-        // used.
+        // Delayed writes go to the newest temporary keyspace, even if that keyspace was dropped. Find its id. There is
+        // no such id until the first temporary keyspace is created.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -57,8 +56,9 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // Look up the keyspace by name in the receiving node's cluster state. If the node does not know the name,
-            // use the dropped keyspace's id. This simulates a request that began before the drop.
+            // Look up the temporary keyspace by name in the receiving node's cluster state. If the node does not know
+            // the name, write to the dropped keyspace's id. This simulates a request that began before the keyspace was
+            // dropped.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());

@@ -107,8 +107,8 @@ impl Fault {
         Self::Access,
     ];
 
-    /// Whether this fault class is enabled by its own random number generator. A separate generator leaves the other
-    /// random parameters of a simulation run unchanged.
+    /// Whether a separate random number generator decides if a simulation run gets this fault class. With a separate
+    /// generator, that decision does not change the run's other random parameters.
     #[must_use]
     pub const fn has_own_rng(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)

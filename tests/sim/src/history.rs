@@ -41,7 +41,7 @@ pub struct History {
     pub events: Vec<Event>,
     /// The key index and value of every put that was sent.
     pub attempted: BTreeSet<(usize, u64)>,
-    /// The expiry time in Unix milliseconds of each write that has one, by its index in `events`.
+    /// The expiry time of each expiring write, in Unix milliseconds. A write is given by its index in `events`.
     pub expiries: BTreeMap<usize, u64>,
 }
 

@@ -239,7 +239,7 @@ impl World {
         }
     }
 
-    /// Cuts about 70 % of the links one by one, and restores them in a different order.
+    /// Cuts about 70 % of all network links between nodes, one by one. Restores the links in a different order.
     fn swizzle(&mut self, lasts: u64) {
         for (x, y) in self.net.pairs() {
             let rng = &mut self.fault_rngs[Fault::Swizzle as usize];

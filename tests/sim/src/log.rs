@@ -236,8 +236,8 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // Drop a stale join proposal, which the node made before its last restart. The simulator drops such proposals
-        // only after the Raft log has stalled or time was skipped.
+        // Drop a node's proposal to join the cluster if the node has restarted since proposing. Until the run's first
+        // Raft log stall or time skip, such stale proposals are let through.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -252,7 +252,8 @@ impl World {
         let request = if let Entry::Change { request, .. } = &entry { Some(request) } else { None };
         if let Some(ChangeRequest::Leave { node, dead: true } | ChangeRequest::Replace { gone: node, .. }) = request {
             self.sim.node_lost &= accepted;
-            // Stop a node that was declared dead in 70 % of the cases. Otherwise the node keeps running.
+            // A node was declared dead. Stop its process with a chance of 70 %, and otherwise leave the process
+            // running.
             if accepted && self.sim.plan.away_us == 0 && self.node_rng.chance(70) {
                 self.retire(*node);
             }

@@ -47,9 +47,11 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// Earlier cluster states of this node. After a power cut, the node returns to the state that it had at the last
-    /// fsync. Each entry is (the disk's number of fsyncs when the state was replaced, the state, the state's position
-    /// in the metadata log).
+    /// This node's earlier cluster states, kept so that a power cut can restore the state of the last fsync. Each entry
+    /// holds:
+    /// - the disk's fsync count at the time when the state was replaced
+    /// - the state
+    /// - the state's position in the metadata log
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
@@ -57,8 +59,8 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
-    /// The injected bug [`Mutation::PurgeEarly`] has purged the tombstones that were written up to this epoch (cluster
-    /// configuration number).
+    /// The epoch (cluster configuration number) up to which the injected bug [`Mutation::PurgeEarly`] has purged
+    /// tombstones.
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
@@ -72,7 +74,8 @@ pub struct Machine {
     pub skew_ms: i64,
     /// An injected error of hours or days that puts the wall clock ahead, on top of its usual skew.
     pub ahead_ms: u64,
-    /// The wall clock has been far ahead in this run. Other nodes may not have noticed the correction.
+    /// Whether this node's wall clock has ever been far ahead in this run. Even after the clock is corrected, other
+    /// nodes may still consider it ahead.
     pub was_ahead: bool,
     /// How much faster this node's clocks run than the simulator's global clock, in parts per million.
     pub drift: i64,
@@ -230,8 +233,8 @@ impl World {
         self.propose(log::open(id, boot_id));
     }
 
-    /// Loads a node's anti-entropy hashes from its disk. Also loads the keys of records that were restored after
-    /// corruption, and that anti-entropy must still compare. Returns false if the disk fails.
+    /// Loads a node's anti-entropy hashes from its disk. Also loads the list of keys that await an anti-entropy check
+    /// because their records were corrupt. Returns false if the disk fails.
     pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);

@@ -51,7 +51,7 @@ mutations! {
     SameIncarnation, "same-incarnation";
     /// Bug: the coordinator counts one replica's acknowledgement twice.
     AckTwice, "ack-twice";
-    /// Bug: replicas accept a write however old the cluster configuration (epoch) under which it began.
+    /// Bug: replicas accept a write even if it began under a long outdated cluster configuration (epoch).
     AnyEpoch, "any-epoch";
     /// Bug: reads use a quorum that is too small by one.
     ReadQuorumShort, "read-quorum-short";
@@ -174,8 +174,8 @@ mutations! {
     FollowSkips, "follow-skips";
     /// Bug: a watch resumes from a later position than it should, so the client misses changes.
     SinceEarly, "since-early";
-    /// Bug: when GC purges tombstones that a watching client has not received, the node does not make the client reload
-    /// its keys.
+    /// Bug: a watching client misses a delete because GC has purged the tombstone. A correct node makes the client
+    /// reload the watched keys.
     PurgedUnseen, "purged-unseen";
     /// Bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
     TokenAhead, "token-ahead";
@@ -280,8 +280,8 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // Some injected bugs apply a CRDT operation twice. These bugs must drop the operation's id (receipt), or the
-        // node would recognize the duplicate.
+        // Nodes recognize a duplicate CRDT operation by its id (receipt). Remove the id for the injected bugs that need
+        // an operation to be applied twice.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;

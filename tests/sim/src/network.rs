@@ -260,8 +260,8 @@ impl World {
                     let is_behind = range.epoch > epoch;
                     (range.epoch, *ring_digest) = (epoch, state.ring_digest());
                     if is_behind && self.sim.phase == Phase::Safety {
-                        // Delay the receiver's metadata log, so that the receiver keeps its outdated cluster state for
-                        // a while.
+                        // Delay new cluster metadata for the node that receives this message, so that the node stays
+                        // outdated for a while.
                         self.machine(to).log_lag_until = self.sim.now_us + self.sim.plan.lasting_us;
                     }
                 }
@@ -278,8 +278,8 @@ impl World {
         }
     }
 
-    /// Returns an owner of a moving partition whose role is opposite to that of the node `one`. If `one` loses the
-    /// partition, returns a node that gains it, and vice versa. Uses the cluster state of `coordinator`.
+    /// Given a node `one` that loses a moving partition, returns a node that gains the partition, and vice versa. Looks
+    /// up the move in the cluster state of `coordinator`.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

@@ -33,7 +33,7 @@ const KEEPS_PERCENT: u64 = 35;
 /// The network faults that tombstone GC runs choose from.
 const GC_NETWORK_FAULTS: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
-/// The process, disk and clock faults that tombstone GC runs choose from.
+/// The process, disk and clock faults that may be injected in runs that test tombstone GC.
 const GC_MACHINE_FAULTS: [Fault; 7] =
     [Fault::PowerCut, Fault::Pause, Fault::DiskSlow, Fault::DiskError, Fault::Skew, Fault::Jump, Fault::Away];
 
@@ -285,7 +285,8 @@ impl Plan {
         let ways = some(&[Fault::Members, Fault::Kill, Fault::LogLag], 30).iter().fold(ways, FaultSet::with);
         self.faults = some(&GC_MACHINE_FAULTS, 15).iter().fold(ways, FaultSet::with);
         if self.faults.has(Fault::Members) {
-            // Disable most other faults. Tombstone GC could otherwise make no progress between membership changes.
+            // This run changes the membership, so disable most other faults. Otherwise tombstone GC could not make
+            // progress between the changes.
             let kills = self.faults.has(Fault::Kill);
             self.faults = FaultSet::default().with(Fault::Members);
             self.faults = if kills { self.faults.with(Fault::Kill) } else { self.faults };
@@ -350,8 +351,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Skip the newer fault classes (`Fault::LATER`). Regression tests replay fixed random seeds, and extra
-            // random draws would change these runs.
+            // Randomly disable most fault classes, but make no draw for the newer classes (`Fault::LATER`). Regression
+            // tests replay fixed random seeds, and extra draws would change those runs.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));

@@ -33,7 +33,7 @@ pub const fn other_version(plugin: ResolverHash) -> ResolverHash {
     ResolverHash([plugin.0[0] ^ VERSION_BIT; 32])
 }
 
-/// Given the hash of either version of a mock plugin, returns the hash of version one.
+/// Each mock plugin has two versions. Given the hash of either version, returns the hash of the first version.
 const fn first_version(plugin: ResolverHash) -> ResolverHash {
     ResolverHash([plugin.0[0] & !VERSION_BIT; 32])
 }
@@ -133,9 +133,9 @@ impl MockPlugins {
     /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin for comparison.
     ///
     /// # Errors
-    /// If the simulated CRDT call must fail:
-    /// - The faults `Trap` and `Budget` make the calls of every plugin fail.
-    /// - The shadow plugin's calls always fail, except under the fault `Wrong`.
+    /// Returns an error that simulates a faulty CRDT plugin:
+    /// - Every plugin fails while the fault `Trap` or `Budget` is injected.
+    /// - The shadow plugin also fails at all other times, unless the fault `Wrong` (wrong results) is injected.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

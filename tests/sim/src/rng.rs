@@ -9,7 +9,7 @@ pub struct Rng {
 }
 
 impl Rng {
-    /// Creates the generator for one part of the run with this seed.
+    /// Creates the random number generator for one part of the simulation, from the run's seed.
     #[must_use]
     pub fn new(seed: u64, part: u64) -> Self {
         let mut rng = Self { state: seed ^ part.wrapping_mul(0xD6E8_FEB8_6659_FD93) };

@@ -31,7 +31,7 @@ pub struct Report {
     pub runs: u64,
     /// The simulated duration, without the idle periods that the simulator jumped over.
     pub simulated_us: u64,
-    /// The part of the simulated time in which clients sent requests.
+    /// The simulated duration of the phase in which clients sent requests.
     pub load_us: u64,
     /// The number of messages, requests, timer ticks and other inputs that nodes processed.
     pub steps: u64,

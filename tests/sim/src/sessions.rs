@@ -48,7 +48,7 @@ struct SessionClient {
 pub struct SessionRead {
     client: usize,
     pub key: Key,
-    /// The session guarantees that the read returns a version with at least this timestamp.
+    /// The lowest timestamp that the read may return, according to the client's session guarantees.
     pub promised: Hlc,
     /// Whether tombstone GC may have purged the version that the session guarantees. True if, at the start of the read,
     /// every node allowed purging up to that version's timestamp.

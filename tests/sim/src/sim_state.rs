@@ -51,17 +51,17 @@ pub struct SimState {
     pub many_ahead: bool,
     /// The lowest write quorum W that any of the workload's keyspaces has had in this run.
     pub w_min: u8,
-    /// The total idle time that the simulator jumped over, which `now_us` includes.
+    /// The total idle time that the simulator jumped over. The global clock `now_us` includes this time.
     pub skipped_us: u64,
-    /// The latest timestamp in any purged record, by index into `keys`.
+    /// For each key, the latest timestamp that tombstone GC has purged. A key is given by its index in `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// Before the run ends, tombstone GC must cover all writes up to this epoch (cluster configuration number), in
-    /// every partition.
+    /// The epoch (cluster configuration number) that tombstone GC must reach in every partition before the run ends.
     pub gc_goal: Option<Epoch>,
     pub clock_errors: ClockErrors,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
-    /// When the run's final check began, which reads every key through every node; `u64::MAX` until then.
+    /// The start time of the run's final check, or `u64::MAX` before it starts. The check reads every key through every
+    /// node.
     pub final_reads_us: u64,
 }
 

@@ -98,8 +98,8 @@ impl World {
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
     }
 
-    /// Injects the bug [`Mutation::PurgeEarly`]: purges tombstones as soon as older writes are no longer accepted. A
-    /// correct node also waits until all replicas hold the same data.
+    /// Injects the bug [`Mutation::PurgeEarly`]: purges a tombstone as soon as replicas reject writes that are older
+    /// than the tombstone. A correct node also waits until all replicas hold the same data.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
         let applies = self.sim.plan.mutation == Some(Mutation::PurgeEarly) && self.sim.plan.last_write_wins();
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    /// Runs a purge with the deliberate bugs that change which records it removes.
+    /// Purges tombstones and expired values, with a deliberate bug that may change which records are removed.
     fn purge_mutated(&mut self, id: NodeId, mut purge: Purge, mutation: Mutation) -> GcOutcome {
         let (partition, watermark) = (purge.partition, purge.watermark);
         let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
@@ -130,7 +130,7 @@ impl World {
         let is_wrong = purge.watermark != watermark;
         let outcome = self.gc_work(id, &GcWork::Purge(purge));
         own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
-        // An injected bug made this purge use a wrong cutoff (watermark). Store the correct cutoff as the purge's
+        // An injected bug made tombstone GC purge up to a wrong cutoff (watermark). Record the correct cutoff as GC's
         // progress, so that the bug affects only which records are purged.
         if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
@@ -138,8 +138,8 @@ impl World {
         outcome
     }
 
-    /// Injects the bug [`Mutation::ClosedTaken`]: stores a delayed write from an epoch that tombstone GC has closed. A
-    /// correct node refuses such a write.
+    /// Injects the bug [`Mutation::ClosedTaken`]: stores a delayed write. A correct node refuses the write, because
+    /// tombstone GC may already have purged a tombstone that supersedes it.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
         let Message::Write { key, version, superseded, fresh: false, durability, .. } = message else { return };
         let state = &self.sim.machine(id).state;

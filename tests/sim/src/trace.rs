@@ -11,7 +11,7 @@ pub enum Retention {
     Nothing,
     /// Keeps only a hash of the trace, to compare runs.
     Hash,
-    /// Keeps a hash of the whole trace, and the last lines of the trace. The value is the maximum number of lines.
+    /// Keeps a hash of the whole trace, and at most this number of the trace's last lines.
     Lines(usize),
 }
 

@@ -64,11 +64,12 @@ pub(crate) struct Watcher {
 /// Tracks a watching client's polls for changes in one partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// The number of the watching client's current request for changes, which is scheduled or in flight. Replies to
+    /// The id of the watching client's current request for changes. That request is scheduled or in flight. Replies to
     /// earlier requests are ignored.
     ticket: Option<Ticket>,
     sent_us: u64,
-    /// When the watching client was last up to date: the send time of its latest poll that left no changes outstanding.
+    /// When the watching client was last known to be up to date. This is the send time of the last request that fetched
+    /// all remaining changes.
     current_us: u64,
 }
 
@@ -162,7 +163,8 @@ impl World {
         ticket
     }
 
-    /// Returns the indexes of the watching client and the partition that the request number `ticket` belongs to.
+    /// Finds the request for changes that has the id `ticket`. Returns (index of the watching client, index of the
+    /// watched partition).
     fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
         let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
         self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))

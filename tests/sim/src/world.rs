@@ -91,7 +91,7 @@ pub(crate) enum Event {
         node: NodeId,
     },
     Fault(Fault),
-    /// The timer fires that periodically advances the cluster's epoch (configuration number).
+    /// A periodic timer event that advances the cluster's epoch (configuration number).
     Epoch,
     /// All clocks skip this many microseconds, in which nothing happens.
     SkipTime(u64),
@@ -327,7 +327,8 @@ impl World {
         self.advance_while(end, |world| world.clients.waits(ticket));
     }
 
-    /// Checks the invariants after recovery: nodes have had time to deliver their hints, and no new request was sent.
+    /// Checks the invariants once the cluster has recovered from the faults. At this point, nodes have had time to
+    /// deliver their hints, and clients have sent no new request.
     pub fn check_recovered(&mut self) {
         if self.violation.is_none() {
             self.check(|invariant, sim| invariant.recovered(sim));

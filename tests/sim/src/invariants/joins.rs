@@ -68,8 +68,8 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 /// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // Once a delete of the key has begun, an empty read is valid. A non-empty read is valid too if the resolver plugin
-    // may be failing, because only the resolver discards values that were written after the delete.
+    // In this keyspace a delete is permanent, because the resolver plugin discards all later writes. So once a delete
+    // has begun, an empty read is valid. If the resolver may be failing, a non-empty read is valid too.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

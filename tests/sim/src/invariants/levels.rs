@@ -16,8 +16,8 @@ impl Invariant for Levels {
     fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
         let machine = sim.machine(node);
         let (level, supported) = (machine.state.level, machine.level);
-        // Exempt members that were declared dead: the cluster raises its feature level without waiting for their
-        // upgrade.
+        // Do not check members that were declared dead. The cluster enables new features without waiting for dead
+        // members to upgrade.
         if level > supported && machine.state.has_living(node) {
             return Err(format!("{node} runs a release for level {supported}, and the cluster is at level {level}"));
         }

@@ -167,8 +167,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// Extracts the write from a node's output (effect), if that output sends a write to a peer or to the disk. Returns
-/// (key, version, flag). The flag is true for a client's write, and false for a repair.
+/// If a node's output (effect) sends a write to a peer or to the disk, returns the write's key and version. The
+/// returned boolean is true for a client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),

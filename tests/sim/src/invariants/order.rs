@@ -131,9 +131,10 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged, because the
-    /// coordinator ignores later acknowledgements. A write that reached a majority stays tracked, to check that a retry
-    /// of the write keeps the timestamp.
+    /// Stops tracking a write that has not reached a majority of replicas when the client gets its reply. The
+    /// coordinator ignores acknowledgements after replying.
+    ///
+    /// A write that has reached a majority stays tracked, to check that its retries keep the same timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

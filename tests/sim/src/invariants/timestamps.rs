@@ -31,8 +31,8 @@ impl Invariant for Timestamps {
 
     fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
-            // Forget the recorded timestamps of a partition when a node deletes its copy after the partition has moved
-            // away.
+            // A node deletes its copy of a partition that has moved away. Stop tracking the timestamps of the deleted
+            // records.
             if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
                 self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
             }

@@ -65,8 +65,8 @@ impl Plan {
             durability: Durability::Sync,
             weak_percent: 0,
             sloppy_percent: 0,
-            // Always enable node crashes, to test the loss of hints. A crashed coordinator loses the hints that it has
-            // not stored yet.
+            // Add node crashes to this run's faults, to test the loss of hints. A crashed coordinator loses the hints
+            // that it has not stored yet.
             faults: faults.with(Fault::Kill),
             every_us: 240 * hour_us,
             lasting_us: 24 * hour_us,

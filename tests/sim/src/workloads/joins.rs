@@ -1,5 +1,5 @@
-//! A workload of puts and gets in a keyspace whose replicas merge all written values. If there are several keys, the
-//! first key is sometimes deleted, which is permanent.
+//! A workload of puts and gets in a keyspace whose replicas merge all written values. If there are several keys,
+//! clients sometimes delete the first key. In such a keyspace, a deleted key stays deleted.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;
