@@ -67,8 +67,8 @@ pub mod exports {
                     /// The incarnation (start number) of the updating node. It changes each time the node starts, and after the
                     /// node has lost or dropped records. In both cases, the node's stored state may lack its own earlier updates.
                     pub incarnation: u64,
-                    /// A sequence number that increases with each update by one node in one incarnation. All keys share the
-                    /// sequence, so the numbers of one key have gaps.
+                    /// The sequence number of the update within one incarnation (start) of the node. All keys share the sequence,
+                    /// so the numbers of one key have gaps.
                     pub counter: u64,
                 }
                 impl ::core::fmt::Debug for Dot {

@@ -132,8 +132,8 @@ pub mod exports {
                     Damaged,
                     /// The stored value names an encryption key or a format that this adapter does not use. The output is empty.
                     ///
-                    /// The node never opens a data directory that was written in another format, so the value must be corrupt. The
-                    /// node restores the record from other replicas, and counts this case separately from `damaged`.
+                    /// Such a value must be corrupt, because the node refuses to open a data directory that was written in another
+                    /// format. The node restores the record from other replicas, and counts this case separately from `damaged`.
                     Foreign,
                 }
                 impl ::core::fmt::Debug for Outcome {

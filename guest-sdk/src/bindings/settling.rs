@@ -201,7 +201,8 @@ pub mod exports {
                 pub struct Sibling {
                     /// The id of the node that coordinated the write.
                     pub node: u64,
-                    /// The coordinator's incarnation, which changes each time that node starts.
+                    /// The incarnation (start number) of the node that coordinated the write. It changes each time that node
+                    /// starts.
                     pub incarnation: u64,
                     /// The sequence number of the write among all writes since its coordinator started.
                     pub counter: u64,
@@ -243,9 +244,9 @@ pub mod exports {
                     /// Replace all versions with this merged value. The value may be at most 64 KiB larger than all conflicting
                     /// values together.
                     ///
-                    /// If the resolver runs on writes (`at-write`), the new version gets the latest timestamp of the siblings. The
-                    /// new version's dot has node 0 and incarnation 0, and the dot's counter is a hash of the version's contents.
-                    /// Replicas that merge independently thus create identical versions.
+                    /// If the resolver runs on writes (`at-write`), replicas that merge independently create identical versions.
+                    /// The new version gets the latest timestamp of the siblings. Its unique id (dot) is node 0, incarnation 0, and
+                    /// a hash of the version's contents as the counter.
                     Merged(_rt::Vec<u8>),
                 }
                 impl ::core::fmt::Debug for Verdict {

@@ -742,8 +742,8 @@ pub mod exports {
                     ///
                     /// - First in table 0 (records) and table 3 (hints for other nodes).
                     /// - Then in table 4 (digests), which the node must write to delete records. This table is small.
-                    /// - Last in table 1 (epoch log) and table 2 (node metadata), because the node stops if it cannot write them.
-                    ///   These tables are small.
+                    /// - Last in table 1 (cluster metadata log) and table 2 (node metadata), because the node stops if it cannot
+                    ///   write them. These tables are small.
                     pub tables: u8,
                     /// True if the store is being created, and so has no files yet. If false, the engine must treat an empty
                     /// directory as a damaged store.
@@ -2099,8 +2099,8 @@ pub mod exports {
                     fn stats() -> Figures;
                     /// Runs one step of background work, such as compaction. Returns true if more work remains.
                     ///
-                    /// The step should move about `bytes` bytes, because it blocks all other calls. If `bytes` is 0, the disk has no
-                    /// space for copies. The engine may then only reclaim space that needs no copying.
+                    /// The step should move about `bytes` bytes, because it blocks all other calls. If `bytes` is 0, the disk is too
+                    /// full to rewrite data. The engine may then reclaim space only in ways that copy no data.
                     ///
                     /// `is-urgent` means that the disk is nearly full and the node rejects client writes. The engine should then
                     /// reclaim space at any cost.
