@@ -204,7 +204,7 @@ impl State {
     }
 
     /// The log entry that the leader must propose next, to form the cluster or to change the ring or replication
-    /// settings. Slow for large clusters.
+    /// settings. Computing the entry is slow for large clusters.
     #[must_use]
     pub fn due(&self) -> Option<super::Entry> {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())

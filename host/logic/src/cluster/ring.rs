@@ -231,7 +231,8 @@ impl Ring {
         self.owners.chunks(usize::from(self.width).max(1)).zip(0..).map(|(owners, p)| (PartitionId(p), owners))
     }
 
-    /// Counts the partitions in which `node` is among the first `n` owners. Pass [`RING_WIDTH_MAX`] for any position.
+    /// Counts the partitions in which `node` is among the first `n` owners. With `n` = [`RING_WIDTH_MAX`], it
+    /// counts all partitions that the node owns.
     #[must_use]
     pub fn owned_by(&self, node: NodeId, n: u8) -> usize {
         self.iter().filter(|(_, owners)| owners.iter().take(usize::from(n)).any(|&owner| owner == node)).count()

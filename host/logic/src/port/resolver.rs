@@ -130,7 +130,7 @@ impl Columns {
         self.digests.push(digest);
     }
 
-    /// Ends the current conflict, so that the versions added next belong to a new conflict.
+    /// Marks the end of one key's versions in the batch. Rows that are added later belong to the next key.
     pub fn close(&mut self) {
         self.ends.push(u32::try_from(self.nodes.len()).unwrap_or(u32::MAX));
     }

@@ -78,7 +78,7 @@ struct Running {
     /// The partition move or tombstone GC task that needs this comparison. `None` for ordinary anti-entropy.
     purpose: Option<Purpose>,
     session: Session,
-    /// The number of versions in the other owner's last response that this node did not store.
+    /// The number of versions that this node received from the other owner in the last batch, but failed to store.
     missed: usize,
     waits: WaitingFor,
     /// When the anti-entropy comparison times out if the disk or the other owner has not responded.

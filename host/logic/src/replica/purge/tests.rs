@@ -21,7 +21,7 @@ fn write(disk: &Disk, name: &str, (epoch, timestamp): (u64, u64), value: Option<
     assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0[0].is_stored());
 }
 
-/// Purges the tombstones in all partitions that are no newer than `watermark`. Returns the number of removed records.
+/// Purges all tombstones that are no newer than `watermark`. Returns the number of removed records.
 fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
     purge_with(disk, (watermark, None), whole, FakeResolver::Work)
 }

@@ -17,8 +17,7 @@ pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Splits a gRPC request into a [`Sign`] function and the request's message. The function records the request's caller
-/// as the author of an epoch log entry.
+/// Returns a closure that writes the caller's name into a Raft log entry, and the message of the gRPC request.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
