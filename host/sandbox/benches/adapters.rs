@@ -1,4 +1,5 @@
-//! Benchmarks value adapters on 1 KiB values, singly and in batches, against the same code compiled natively.
+//! Benchmarks the storage adapters that transform values, such as compression and encryption. Compares the sandbox with
+//! native code, on 1 KiB values, singly and in batches.
 //!
 //! Target: at most 1.5 us of sandbox overhead per value, in batches of 64.
 

@@ -1,7 +1,7 @@
 //! Loads storage adapter plugins and validates their output.
 //!
-//! An adapter turns the operator's options into a plan: which native storage engine to open, with which settings. The
-//! adapter also declares whether it intercepts keys and values.
+//! An adapter reads the operator's options, and chooses a native storage engine and its settings. This choice is called
+//! a plan. The adapter also declares whether the node must pass keys and values through it, for example for encryption.
 
 use crate::bindings::storage_adapter::adapter as wit;
 use crate::builtin;
@@ -31,7 +31,8 @@ pub struct OpenedAdapter {
     pub info: AdapterInfo,
     /// The native storage engine that the adapter selects, if any, with the engine's settings.
     pub plan: Option<StoragePlan>,
-    /// Transforms the values that the node stores and loads. `None` if the adapter does not intercept values.
+    /// The plugin that transforms values as the node stores and loads them, for example by compression. `None` if the
+    /// adapter does not transform values.
     pub values: Option<Arc<ValueAdapter>>,
     /// The storage engine that the plugin itself implements. `None` if the plugin is only a storage adapter.
     pub engine: Option<Arc<StorageEngine>>,

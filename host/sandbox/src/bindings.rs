@@ -1,6 +1,7 @@
 //! Host bindings, generated from the WIT contracts in `proto/plugin`.
-// Some generated code is unused. A plugin may implement just a part of a WIT world, so the host uses some worlds only
-// through their individual interfaces.
+//!
+//! Some generated code is unused. A plugin may implement just a part of a WIT world. For such worlds, the host uses the
+//! bindings of the individual interfaces, not the binding of the whole world.
 #![allow(dead_code, unsafe_code, missing_debug_implementations, unreachable_pub, clippy::all)]
 
 /// Bindings for resolvers. A resolver that reads only metadata implements a subset of the WIT world `value-resolver`.
@@ -28,7 +29,8 @@ pub(crate) mod datatype {
     pub(crate) use exports::my_key_store::datatype::{crdt, crdt_delta};
 }
 
-/// Bindings for storage adapters. An adapter that sees no values implements a subset of the WIT world `value-adapter`.
+/// Bindings for storage adapter plugins. An adapter that does not transform values implements only a part of the WIT
+/// world `value-adapter`.
 pub(crate) mod storage_adapter {
     wasmtime::component::bindgen!({
         path: ["../../proto/plugin/common.wit", "../../proto/plugin/storage-adapter.wit"],

@@ -22,13 +22,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The maximum number of cached files. When the cache is full, newly compiled code is not stored.
 const FILES_MAX: usize = 256;
-/// The first line of the `fingerprint` file.
+/// The format identifier in the first line of the file `fingerprint`, which lists the hashes of the cached files.
 const FORMAT: &str = "my-key-store plugin cache 1";
 
 /// The result of verifying the native code cache at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheState {
-    /// All files match the recorded fingerprint. A new directory also counts as intact.
+    /// All cached files match their recorded hashes. A newly created cache also counts as intact.
     Intact,
     /// The cached files did not match their recorded hashes. The affected plugins are compiled again on their next use.
     Repaired {

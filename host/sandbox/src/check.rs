@@ -66,7 +66,8 @@ pub struct CallStat {
 /// The measured latency and memory use of a plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PluginStats {
-    /// The latency of each kind of call, including instantiation where a node would use a fresh instance.
+    /// The latency of each kind of plugin call. It includes the time to create a plugin instance if a node creates one
+    /// for each such call.
     pub calls: Vec<CallStat>,
     /// The memory size of one plugin instance after a call, in bytes.
     pub memory_bytes: usize,

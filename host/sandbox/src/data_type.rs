@@ -4,12 +4,11 @@
 //! Every call gets a fresh instance. The sizes of inputs and outputs are limited, and a failed call never changes the
 //! stored state.
 //!
-//! A stored value must stay mergeable, even if its copies grow independently during a network partition. A merge takes
-//! about three times the memory and time of an operation on one copy. Each further copy with different content adds to
-//! that cost.
+//! Copies of a value can grow independently during a network partition, and must still be mergeable afterwards. A merge
+//! needs about three times as much memory and time as an operation on one copy. It needs more if more copies differ.
 //!
-//! To leave memory for merges, an operation that enlarges a value may use only a part of the memory limit. Beyond that
-//! part, the operation fails with [`DataTypeError::Full`]. All other calls may use more.
+//! So an operation that enlarges a value gets a lower memory limit than all other calls. If the operation needs more
+//! memory, it fails with [`DataTypeError::Full`].
 
 use crate::bindings::datatype::{crdt, crdt_delta};
 use crate::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
@@ -31,20 +30,20 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 /// The maximum number of states in one `merge` call.
 pub const STATES_MAX: usize = 64;
-/// The maximum total size of the CRDT states that one plugin call merges as a batch. Larger states are merged one per
-/// call, because the plugin's memory is freed only when a call ends.
+/// One plugin call merges several CRDT states only up to this total size. Above it, each call merges in one state,
+/// because the plugin's memory is freed only when a call ends.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
 /// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// For every `BYTES_PER_CONFLICT` bytes of CRDT state, a data type call gets the CPU allowance that a resolver gets for
-/// one conflict. A plugin that keeps exceeding its allowance is suspended.
+/// Converts the size of a CRDT state into an equivalent number of conflicts, at this many bytes per conflict. The
+/// circuit breaker needs that number, because its threshold for a slow call grows with the number of conflicts.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
 /// needs less than 100 bytes per input byte.
 const MEMORY_PER_BYTE: usize = 1 << 10;
-/// The minimum ratio of a plugin's memory use to its input size. The plugin holds the data in encoded form, in decoded
-/// form and as output.
+/// The input of a plugin call may fill at most 1/`COPIES_MIN` of the plugin's memory. The plugin holds the data several
+/// times: encoded, decoded, and as output.
 const COPIES_MIN: usize = 4;
 
 /// The result of applying an operation.
@@ -70,8 +69,7 @@ pub enum DataTypeError {
     TooLarge {
         /// The item that is too large, such as a state or an operation.
         what: &'static str,
-        /// The size of the oversized item. For a merge with too many CRDT states, this is the number of states.
-        /// Otherwise it is in bytes.
+        /// The amount that exceeded the limit: a size in bytes, or the number of CRDT states in a merge.
         amount: usize,
         max: usize,
     },
@@ -254,8 +252,8 @@ impl DataType {
         self.hash
     }
 
-    /// Whether the data type can summarize a CRDT state, so that replicas can compare summaries instead of whole
-    /// states.
+    /// Whether the data type can compute a compact summary of a CRDT state. Replicas can then compare summaries instead
+    /// of whole states.
     #[must_use]
     pub fn has_summaries(&self) -> bool {
         self.delta.is_some()
@@ -476,9 +474,9 @@ impl DataType {
         answer
     }
 
-    /// Decides whether the client or the plugin is at fault for a failed operation or query. If the plugin rejected the
-    /// request, the client is normally at fault. But if the plugin also rejects the stored CRDT state, the error counts
-    /// as a plugin failure.
+    /// Decides whether a failed CRDT operation or query is the client's fault or the plugin's. A request that the
+    /// plugin rejects is normally the client's fault. It is the plugin's fault if the plugin also can't read the stored
+    /// CRDT state.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {

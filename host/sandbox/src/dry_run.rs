@@ -1,4 +1,4 @@
-//! Dry runs of resolvers and data types that are on trial ("shadows"), whose results do not affect stored data.
+//! Runs resolvers and data types that an operator is trying out ("shadows"). Their results do not affect stored data.
 
 use crate::sandbox::Sandbox;
 use bytes::Bytes;

@@ -38,7 +38,8 @@ const KEEP_BYTES: usize = 1 << 20;
 /// The bytes of a WebAssembly table that stay in RAM after a plugin instance is dropped, for reuse by the next
 /// instance.
 const KEEP_TABLE_BYTES: usize = 64 << 10;
-/// The maximum number of resource handles per instance. The plugin worlds define no resources.
+/// The maximum number of WebAssembly resource handles per plugin instance. The limit is low because the plugin
+/// interfaces define no resources.
 const HANDLES_MAX: usize = 16;
 /// Text from or about a plugin is truncated to this number of characters.
 const REASON_CHARS_MAX: usize = 300;
@@ -53,7 +54,7 @@ pub(crate) struct HostState {
     timer: CallTimer,
     /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
-    /// The key and the sibling values that a resolver may read while it resolves a conflict by value.
+    /// The key and the sibling values of the current conflict. A resolver plugin reads them through host calls.
     pub(crate) siblings: Option<Siblings>,
     /// The directory of a storage engine.
     pub(crate) files: Option<Arc<dyn Files>>,
@@ -288,9 +289,9 @@ impl Deadline {
 
 /// Distinguishes a plugin that runs too long from a plugin whose thread is starved of CPU time.
 ///
-/// A busy machine must not cause a timeout, which could put a correct plugin into quarantine. So the host samples the
-/// thread's CPU time halfway to the deadline, and again at the deadline. If the thread got too little CPU time in
-/// between, the host extends the deadline.
+/// A busy machine must not cause timeouts, because repeated timeouts would disable a correct plugin. So the host
+/// samples the thread's CPU time halfway to the deadline, and again at the deadline. If the thread got too little CPU
+/// time in between, the host extends the deadline.
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
@@ -309,9 +310,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // Deadline checks are `rest` timer ticks apart. Interrupt the plugin if it has used half that much CPU time
-        // since the first check. Requiring the full interval would be too strict, because ticks are coarse and arrive
-        // late under load.
+        // Interrupt the plugin only if it has really been running. Its CPU time since the first deadline check must be
+        // at least half of the interval between checks (`rest` ticks). Requiring the full interval would be too strict,
+        // because ticks are coarse and arrive late under load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
@@ -350,15 +351,16 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
         .memory_reservation(addresses)
         .memory_may_move(false)
         .memory_guard_size(GUARD_BYTES)
-        // Replicas on different CPUs must compute identical results.
+        // Disable CPU-dependent floating-point and SIMD behavior, so that a plugin computes the same result on every
+        // replica.
         .cranelift_nan_canonicalization(true)
         .wasm_relaxed_simd(false)
         .allocation_strategy(InstanceAllocationStrategy::Pooling(pool(options)));
     config
 }
 
-/// Returns the minimum address space to reserve for each WebAssembly memory. Unused address space costs nothing. The
-/// actual memory limit is set separately for each plugin instance.
+/// Returns the minimum address space to reserve for each WebAssembly memory: the largest memory limit in `options`.
+/// Unused address space costs nothing. Each plugin instance is still held to its own limit.
 fn slot_bytes(options: &SandboxOptions) -> usize {
     options.instance_bytes_max.max(options.data_type_bytes_max)
 }

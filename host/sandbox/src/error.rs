@@ -124,16 +124,16 @@ pub enum SandboxError {
     /// The adapter rejected its config for a reason that has no variant of its own.
     #[error("the storage adapter {adapter} refused: {reason}")]
     Refused { adapter: String, reason: String },
-    /// A storage adapter wants to intercept values, but does not export the WIT interface that receives them.
+    /// A storage adapter asks to transform stored values, but does not export the WIT interface for that.
     #[error(
         "the storage adapter {adapter} asks for {sees} of all operations, but does not export {expected}. Build it as \
          a `value-adapter`, or let it ask for none"
     )]
     Interception {
         adapter: String,
-        /// What the storage adapter wants to intercept: values only, or keys and values.
+        /// What the storage adapter asks to receive from the node: values only, or keys and values.
         sees: &'static str,
-        /// The WIT interface that the adapter must export to intercept values.
+        /// The WIT interface that a storage adapter must export if it transforms stored values.
         expected: &'static str,
     },
     /// A storage adapter returned invalid settings for the storage engine.

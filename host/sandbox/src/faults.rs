@@ -1,12 +1,14 @@
 //! A circuit breaker that suspends a resolver or data type after repeated failures.
 //!
-//! A failed call never decides a conflict, so a failing plugin loses no data. But each endless loop costs a full
-//! deadline. After failures on [`FAULTS_MAX`] different keys within [`WINDOW`], the node stops calling the plugin until
-//! the cluster decides what to do. Failed operations on a data type must also come from [`CONNECTIONS_MIN`]
-//! connections. So one client or one bad value can't suspend the plugin for all clients.
+//! A failing plugin loses no data, because a failed call leaves the conflict unresolved. But a plugin that loops
+//! forever blocks each call until its deadline. So the node stops calling a plugin that fails on [`FAULTS_MAX`]
+//! different keys within [`WINDOW`]. The cluster then decides what to do with the plugin.
 //!
-//! A slow plugin delays all keyspaces, because the store has one writer thread. So slow calls that use more than
-//! [`SLOW_MAX`] of CPU time within a second also count as a failure.
+//! Client operations on a data type suspend it only if they fail on at least [`CONNECTIONS_MIN`] connections. So
+//! neither one client nor one bad value can suspend a plugin for all clients.
+//!
+//! A slow plugin delays all keyspaces, because the store has one writer thread. So the circuit breaker also records a
+//! failure if slow calls use more than [`SLOW_MAX`] of CPU time within a second.
 
 use cpu_time::ThreadTime;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,8 +31,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high write rate
 /// and not a slow plugin, so the circuit breaker ignores them.
 const SLOW: Duration = Duration::from_millis(1);
-/// The threshold for a slow resolver call grows with the size of the batch: [`SLOW`] of CPU time for every
-/// `CONFLICTS_PER_SLOW` conflicts.
+/// A resolver call counts as slow if it uses at least [`SLOW`] of CPU time per `CONFLICTS_PER_SLOW` conflicts. So a
+/// larger batch may take longer.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
@@ -42,7 +44,7 @@ pub(crate) struct Faults {
     recent: Mutex<Recent>,
 }
 
-/// The keys and the client connection that a failed call is attributed to.
+/// The record keys and the client connection that were involved in a failed plugin call.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Blame<'a> {
     /// The hashes of the record keys that the failed plugin call handled. Empty if those keys are unknown.

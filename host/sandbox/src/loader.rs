@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::component::types::{ComponentInstance, ComponentItem};
 use wasmtime::component::{Component, Linker};
 
-/// The prefix of this project's WIT packages. A plugin may import their interfaces if those contain only types.
+/// The name prefix of this project's WIT packages. A plugin may import any interface with this prefix that defines only
+/// types.
 const OWN_PACKAGES: &str = "my-key-store:";
 /// The maximum length of a plugin's name or version, in bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -199,9 +200,10 @@ impl Loader {
         Ok(component)
     }
 
-    /// Rejects a plugin that has a forbidden import. A plugin may import the interfaces in `allowed` and the debug
-    /// interface. It may also import types, and this project's interfaces that contain only types. A type gives no
-    /// access to the host.
+    /// Rejects a plugin that has a forbidden import. A plugin may import:
+    /// - The interfaces in `allowed`, and the debug interface.
+    /// - Types, because a type gives no access to the host.
+    /// - Any interface of this project that defines only types.
     pub(crate) fn audit(&self, name: &str, component: &Component, allowed: &[Interface]) -> Result<(), SandboxError> {
         let kind = component.component_type();
         for (import, item) in kind.imports(self.engine.inner()) {

@@ -35,7 +35,8 @@ pub struct SandboxOptions {
     pub component_bytes_max: usize,
     /// The memory limit of one instance, in bytes; a multiple of 64 KiB.
     pub instance_bytes_max: usize,
-    /// The maximum number of live instances, including idle warm instances. A call that needs another instance fails.
+    /// The maximum number of plugin instances that exist at once, including idle instances that are kept for reuse. At
+    /// this limit, a call that needs a new instance fails.
     pub instances_max: u32,
     /// The maximum number of installed resolvers, not counting built-in resolvers.
     pub resolvers_max: usize,

@@ -1,7 +1,7 @@
-//! Extracts a plugin's panic message: from a Rust panic, a JavaScript error, or `mks_fail` in C.
+//! Extracts the error message of a plugin that crashed: a Rust panic, a JavaScript error, or a call of `mks_fail` in C.
 //!
-//! The SDK writes the message into the plugin's own memory, between two markers, so no import is needed. After a trap,
-//! the sandbox searches the memory for the markers.
+//! The plugin SDK writes the message into the plugin's own memory, between two markers. After a trap, the sandbox
+//! searches that memory for the markers. So the plugin needs no host function to report the message.
 
 use wasmtime::{AsContext, Trap, WasmCoreDump};
 
@@ -28,8 +28,8 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // Skip an empty panic message. The plugin's memory also holds the SDK's constants for the start and end
-            // markers, and those constants look like an empty message.
+            // Skip an empty message. It is a false match: the SDK's constants for the start and end markers are also in
+            // the plugin's memory, and look like an empty message.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }

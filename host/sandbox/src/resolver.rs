@@ -47,7 +47,7 @@ pub enum Outcome {
     KeepSome(Vec<u32>),
     /// Keep all versions of the key as siblings.
     KeepAll,
-    /// Replace all versions with this merged value, which is stored under the union of their dots.
+    /// Replace all siblings with this merged value. The new version carries the dots of all those siblings.
     Merged(Vec<u8>),
 }
 
@@ -231,8 +231,8 @@ impl Resolver {
         verdicts
     }
 
-    /// Resolves a batch of conflicts from the metadata of their versions. Bypasses the call counters and the circuit
-    /// breaker.
+    /// Calls the resolver on a batch of conflicts, passing only the metadata of the versions. The call is not counted
+    /// in the statistics, and is not reported to the circuit breaker.
     pub(crate) fn dry_run(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
             Answer::Verdict(verdict) => verdict,
@@ -254,7 +254,8 @@ impl Resolver {
         outcome
     }
 
-    /// Resolves one conflict by its values, bypassing the call counters and the circuit breaker.
+    /// Calls the resolver on the sibling values of one conflict. The call is not counted in the statistics, and is not
+    /// reported to the circuit breaker.
     pub(crate) fn dry_run_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         // Never reuse a plugin instance here: user values must not stay in the plugin's memory after the call.
         let mut instance = self.instantiate()?;

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 /// The siblings of one merge may fill at most 1/`MERGE_SHARE` of a plugin instance's memory.
 const MERGE_SHARE: usize = 4;
 
-/// The interfaces that make a component a plugin, for error messages.
+/// The names of the WIT interfaces of all kinds of plugins. A plugin must export one of them. Used in error messages.
 const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/crdt, my-key-store:storage-adapter/adapter or \
      my-key-store:storage-engine/engine";
 
@@ -112,10 +112,11 @@ impl Sandbox {
         }))
     }
 
-    /// The names and content hashes of the built-in resolvers that use only metadata. The first resolver is the
-    /// default.
+    /// The names and content hashes of the built-in resolvers that decide conflicts without reading values. The first
+    /// resolver is the default.
     ///
-    /// Keyspaces refer to a resolver by hash. Two builds of the same source may have different hashes.
+    /// A keyspace identifies its resolver by content hash. Two builds of the same source code may have different
+    /// hashes.
     #[must_use]
     pub fn builtin_resolvers() -> Vec<(&'static str, ResolverHash)> {
         builtin::RESOLVERS.iter().map(|b| (b.name, ResolverHash(*blake3::hash(b.bytes).as_bytes()))).collect()
@@ -185,8 +186,8 @@ impl Sandbox {
         Ok(hash)
     }
 
-    /// Installs a plugin that ships with this node's binary or another node's binary. The plugin does not count towards
-    /// the limits for uploads, and is never suspended. Installing the same bytes again has no effect.
+    /// Installs a built-in plugin, which may come from another node's binary. Built-in plugins do not count towards the
+    /// limits on uploaded plugins, and are never suspended. Installing the same bytes again has no effect.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid plugin for `role`.
@@ -392,7 +393,7 @@ impl Sandbox {
         })
     }
 
-    /// Returns a storage adapter's plan: which storage engine to open, and with which settings.
+    /// Asks a storage adapter plugin which storage engine to open, and with which settings.
     ///
     /// `options` are the operator's name-value pairs. `memory_budget` is the limit for cache and memtables, in bytes.
     ///

@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 const QUEUE_LINES: usize = 8_192;
-/// The most logins or refusals that are logged per minute for one user, address, method and outcome. A flood would
-/// otherwise rotate other lines out of the log.
+/// The maximum number of audit log lines per minute for identical logins or refusals (same user, address, method and
+/// outcome). Without this limit, a flood of requests could make log rotation delete other lines.
 const REPEATS_MAX: u32 = 60;
 const MINUTE_MS: u64 = 60_000;
 const FLUSH_WAIT: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! mks1.USER.VERSION.EXPIRES_MS.TAG    login token: signed with the cluster key, and stored nowhere
-//! mks2.ID.SECRET                      API token: the epoch log has the hash of the secret
+//! mks2.ID.SECRET                      API token: the Raft log has the hash of the secret
 //! ```
 //!
 //! Tags and hashes are compared as `blake3::Hash`, which takes constant time.
@@ -90,7 +90,7 @@ pub fn token_id(text: &str) -> Option<u64> {
 pub struct Signer(ClusterKeys);
 
 impl Signer {
-    /// Creates a signer. Its tokens are valid on all nodes with the same cluster key.
+    /// Creates a signer of login tokens. The tokens are valid on all nodes with the same cluster key.
     #[must_use]
     pub fn new(keys: &ClusterKeys) -> Self {
         Self(keys.derive("my-key-store 2026-12 login tokens, format 1"))
@@ -130,8 +130,8 @@ impl Signer {
         let given = Hash::from_slice(&URL_SAFE_NO_PAD.decode(given).ok()?).ok()?;
         let (rest, expires_ms) = claims.rsplit_once('.')?;
         let (user, version) = rest.rsplit_once('.')?;
-        // Tokens of the user `root` are signed with 0 instead of the real cluster id. The command-line tool creates
-        // these tokens itself, and has only the cluster key.
+        // Tokens of the user `root` use 0 as the cluster id in their signature. The command-line tool creates these
+        // tokens itself, and it knows the cluster key but not the cluster id.
         let (cluster, credential) = match user {
             ROOT => (0, Credential::Root),
             _ => (cluster, Credential::Login { user: user.to_owned(), version: version.parse().ok()? }),

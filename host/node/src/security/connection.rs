@@ -22,8 +22,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often an open connection checks whether its certificate is revoked. Each request checks that too.
 const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 
-/// The clients and nodes that recently connected without TLS. The reference count of each `Arc` tracks the open
-/// connections from that address.
+/// The addresses of clients and nodes that recently connected without TLS. Each open connection holds a clone of its
+/// address's `Arc`, so the reference count shows whether the address is still connected.
 pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.
@@ -97,8 +97,8 @@ impl Connection {
 }
 
 impl Security {
-    /// Completes the TLS handshake if the remote side starts one. If the handshake is rejected, the error holds the
-    /// socket.
+    /// Completes the TLS handshake if the remote side starts one. If the handshake is rejected, returns the TCP socket
+    /// in `Err`.
     pub(crate) async fn accept(
         self: &Arc<Self>,
         port: Port,

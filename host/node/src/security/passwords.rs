@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
 const CHARACTERS_MIN: usize = 8;
 const BYTES_MAX: usize = 1_024;
 const HASHING_MAX: usize = 2;
-/// The limit on logins that wait for password hashing. The limit is high because many clients may log in at once.
-/// Logins with the same password need only one hash computation.
+/// The maximum number of logins that may wait for their password to be hashed. The limit is high because many clients
+/// may log in at once. If they use the same password, it is hashed only once.
 const WAITING_MAX: usize = 4_096;
 /// After this number of wrong passwords for one user from one IP address, that address gets one attempt per second for
 /// the user. No account is ever locked.

@@ -36,11 +36,12 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// The access control mode for this call, normally the cluster's mode. This node's settings or the called method
-    /// can override it with `On` (rights are enforced).
+    /// The access control mode for this call. It is normally the cluster's mode. But this node's settings, or a method
+    /// that manages users, can force the mode `On`, which enforces rights.
     mode: Mode,
-    /// Whether the cluster state is recent enough to decide the caller's rights. A joining node replays old states from
-    /// before any user existed. So only states from after this node's join are trusted.
+    /// Whether this node's cluster state is recent enough to look up the caller's rights. A joining node replays the
+    /// Raft log, whose early states have no users yet. So the node trusts a state only if that state includes the
+    /// node's own join.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -125,8 +126,8 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Returns the user name to record as the author of a cluster change. `unproven` is a name that the client merely
-    /// claims. That name is used only while access control is off.
+    /// Returns the user name to record as the author of a cluster change. `unproven` is an unauthenticated name that
+    /// the client sent. It is used only while access control is off.
     pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
         if self.enforces() {
             self.enter()?;

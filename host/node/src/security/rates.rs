@@ -25,8 +25,8 @@ pub(super) struct Exceeded {
     pub(super) wait: Duration,
 }
 
-/// A user's current consumption of the rate limits, in operations and bytes. Both amounts fall over time as the token
-/// buckets refill.
+/// The operations and bytes that a user has recently used, counted against the user's rate limits. Both amounts drain
+/// over time, as in a leaky bucket.
 #[derive(Debug)]
 struct Spent {
     operations: f64,

@@ -81,8 +81,8 @@ impl Tls {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
-    /// How to treat ports that other machines can reach without TLS or a credential. If unset, the node warns. `true`
-    /// allows such access. `false` requires TLS and a credential from every other machine.
+    /// Whether other machines may connect without TLS or without a credential. `true` allows that, and `false` forbids
+    /// it. If unset, the node allows it but warns.
     pub insecure: Option<bool>,
     /// Whether a new cluster enforces access control from the start. If true, this node serves only the user `root`
     /// until it has received the list of users.

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 /// Where the event loop sends the reply to a request.
 #[derive(Debug)]
 pub enum Waiter {
-    /// The handler of a single request waits for the reply.
+    /// A single request, outside a session. Its handler waits for the reply on this channel.
     One(oneshot::Sender<Reply>),
     /// The request is one of many in a pipelined gRPC session. Replies may arrive in any order, so each reply carries
     /// the operation id that the client chose.
@@ -70,7 +70,7 @@ pub struct Call {
 pub struct RepairCall {
     /// The partition to repair. `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the anti-entropy statistics when the repair starts. The statistic `demanded` is the number of replica
+    /// Receives the anti-entropy statistics when the repair starts. `SyncStats::demanded` is the number of replica
     /// comparisons that are left to do.
     pub started: oneshot::Sender<SyncStats>,
 }
@@ -80,7 +80,8 @@ pub struct RepairCall {
 pub struct ScrubCall {
     /// The partition to scrub. `None` means all partitions that this node owns.
     pub partition: Option<PartitionId>,
-    /// Receives the scrub statistics when the scrub starts. Their field `demanded` counts the partitions left to check.
+    /// Receives the scrub statistics when the scrub starts. `ScrubStats::demanded` is the number of partitions left to
+    /// check.
     pub started: oneshot::Sender<ScrubStats>,
 }
 

@@ -59,8 +59,8 @@ async fn admit(
 ) -> Result<Request, Fault> {
     let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
     match checked(batch.clone()) {
-        // Listing the keys may have used up the user's rate limit, so wait before authorizing the deletes again. A
-        // retry by the client would list the keys again, and could fail the same way.
+        // Listing the keys may have used up the user's rate limit. Wait, and then try the deletes again. Returning the
+        // error would not help: the client's retry would list the keys again, and could hit the limit again.
         Err(fault) if fault.reason == Reason::RateLimited => {
             tokio::time::sleep(RATE_PAUSE).await;
             checked(batch)

@@ -65,7 +65,7 @@ pub struct Handle {
     pub buffer_budget: Arc<BufferBudget>,
     /// Accepts proposals to change the cluster's configuration, and reports the current leader.
     pub epoch_log: Arc<dyn EpochLog>,
-    /// The latest cluster state from the epoch log.
+    /// The latest cluster state from the Raft log.
     pub state: Arc<ArcSwap<State>>,
     /// The status snapshot that the event loop publishes a few times per second.
     pub view: Arc<ArcSwap<NodeView>>,
@@ -77,7 +77,7 @@ pub struct Handle {
     /// The name, hash and role of each built-in resolver and data type.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
     pub plugins: Arc<Plugins>,
-    /// Finds out which resolvers allow tombstones to be purged.
+    /// Tests each resolver to see whether its keyspaces can safely purge tombstones, and caches the results.
     pub probes: Arc<Probes>,
     /// Estimates the size of each keyspace.
     pub usage: Arc<Sampler>,

@@ -43,7 +43,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Waits until the concurrency limit for scans or watches next rejects a client.
+    /// Waits until another client is refused because too many scans or watches are running.
     pub(crate) async fn contended(&self) {
         self.refused.notified().await;
     }

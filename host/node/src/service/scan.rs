@@ -26,8 +26,8 @@ use tokio::time::Instant;
 const CHUNK_KEYS: usize = 1_000;
 const CHUNK_BYTES: usize = 512 << 10;
 const CHUNK_TIME: Duration = Duration::from_millis(200);
-/// Keys that would grow a scan's response message beyond this size go into the next message. gRPC clients reject
-/// messages above 4 MiB.
+/// The size limit for one response message of a scan. Keys that do not fit go into the next message. The limit exists
+/// because gRPC clients reject messages above 4 MiB.
 const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// How long a scan retries a failed read if the client has set no deadline.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(30));

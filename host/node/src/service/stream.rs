@@ -39,8 +39,8 @@ pub(crate) struct Reader {
 /// The response messages of a scan or watch. An error ends the stream.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
-/// Awaits a read. If the read is slow, `reservation` is released so that other requests can use the memory. Afterwards,
-/// the caller must resize `reservation` to the size of the result.
+/// Awaits `read`. `reservation` holds memory for the result. If the read is slow, that memory is released so that other
+/// requests can use it. The caller must always resize `reservation` to the size of the result afterwards.
 pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {
@@ -149,8 +149,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_stops_reading_loses_its_slot_and_gets_an_error() {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
-        // The node closes a stream whose client stops reading. Test both triggers: the read timeout expires, or the
-        // limit on concurrent scans rejects another client.
+        // The node closes a scan whose client has stopped reading. Test both triggers: a timeout expires, or another
+        // client is refused because too many scans are running.
         for times in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);

@@ -13,7 +13,8 @@ const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later 
 const QUARANTINED: &str = "its resolver is in quarantine";
 const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";
 
-/// Caches for each resolver whether later writes win over a tombstone. See [`yields_to_later_writes`].
+/// Caches one test result per resolver: whether a write always wins over an older tombstone. See
+/// [`yields_to_later_writes`].
 #[derive(Debug, Default)]
 pub struct Probes(Mutex<BTreeMap<ResolverHash, bool>>);
 
@@ -28,8 +29,11 @@ impl Probes {
         self.known_reason(state, rule)
     }
 
-    /// Returns why tombstones are not purged. Purging is unsafe if the resolver lets a tombstone win over a later
-    /// write. This function uses only cached tests of resolvers, and assumes that an untested resolver is safe.
+    /// Returns why a keyspace's tombstones are not purged, or `None` if they are. For example, purging is unsafe if the
+    /// resolver lets a tombstone win over a later write.
+    ///
+    /// This function never runs the resolver. It uses cached test results, and assumes that an untested resolver is
+    /// safe.
     pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
         match rule {
             PurgeRule::Latest => None,

@@ -36,8 +36,8 @@ pub struct Source {
 struct Cached {
     sample: Arc<Sample>,
     taken: Instant,
-    /// Two counters that show whether this estimate is stale: the store's count of write batches, and the cluster's
-    /// configuration number. Both were read just before the store was sampled.
+    /// The store's count of write batches and the cluster's configuration number (epoch), both read just before
+    /// sampling. If either has changed since then, the estimate is stale.
     changes: (u64, u64),
 }
 

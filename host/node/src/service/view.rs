@@ -20,22 +20,24 @@ pub struct PeerView {
     pub clock_offset_ms: i64,
     /// The hinted writes that this node has yet to deliver to the peer.
     pub pending: HintCount,
-    /// The number of partitions that need anti-entropy with this peer, because a replica missed writes that have no
-    /// hint.
+    /// The number of partitions that need anti-entropy with this peer, because a replica missed writes and no hints
+    /// were stored for them.
     pub needs_sync: u32,
 }
 
 /// A snapshot of the node's status, which the event loop publishes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
-    /// Identifies this run of the node. The cluster assigns a new number after each restart. Zero until then.
+    /// Identifies this run of the node's process. The cluster assigns a new number after each restart. The value is
+    /// zero until that number is assigned.
     pub incarnation: Incarnation,
     /// Whether this node has received the clock time of another member, or is the only member.
     pub hears_clocks: bool,
     /// The offset of this node's clock from most other nodes' clocks. Positive means ahead. Set only if the offset
     /// exceeds the allowed clock skew. This node then refuses to coordinate writes.
     pub clock_off_ms: Option<i64>,
-    /// How far this node's write timestamps run ahead of its wall clock. They run ahead after a clock was set back.
+    /// How far this node's hybrid logical clock is ahead of its wall clock. A gap appears after a wall clock was set
+    /// back.
     pub ahead_ms: u64,
     /// This node's view of each other member of the cluster.
     pub peers: Vec<PeerView>,

@@ -73,8 +73,8 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
-/// A watch's completed request for changes: the request's index in [`Subscription::polls`], the reply, and the memory
-/// reserved for the reply.
+/// The result of one long poll of a watch: the poll's index in [`Subscription::polls`], the owner's reply, and the
+/// memory reserved for that reply.
 type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
@@ -140,8 +140,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends a request for changes (a long poll) to a partition's owner. `at` is the request's index in
-    /// [`Subscription::polls`]. `reservation` is memory for the reply, needed only if the request fetches changed keys.
+    /// Sends a long poll for changes to a partition's owner. `at` is the poll's index in [`Subscription::polls`].
+    /// `reservation` is memory for the reply. It is needed only if the poll fetches the changed keys.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {

@@ -141,7 +141,8 @@ async fn a_bootstrap_node_that_lost_its_disk_does_not_create_a_second_cluster() 
     assert_eq!(refused, Err(expected));
 }
 
-/// Simulates a power cut that destroyed the bootstrap node's disk. The other nodes restart too, but more slowly.
+/// Simulates the restart of a cluster after a power cut. The bootstrap node has lost its disk, and starts before the
+/// other nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer() {
     let mut cluster = Cluster::new(3);

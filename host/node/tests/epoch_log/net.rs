@@ -24,7 +24,8 @@ pub(crate) struct Net {
     pub(crate) appends: AtomicU64,
     /// The total size of the Raft append requests, in bytes. Responses are not counted.
     pub(crate) append_bytes: AtomicU64,
-    /// The delay in milliseconds of appends that carry entries. It simulates large entries on a busy network.
+    /// An artificial delay for Raft append requests that carry log entries, in milliseconds. It simulates sending large
+    /// entries over a busy network.
     pub(crate) entry_delay_ms: AtomicU64,
 }
 

@@ -174,8 +174,8 @@ async fn too_many_siblings_and_an_owners_refusal_have_their_own_error_reasons() 
     assert_eq!(ask_with(&node, "PUT", &format!("{PATH}/crowded"), "", b"v").await.error().0, 409);
 }
 
-/// A large causal context must not travel in a gRPC error's details. Those are sent in a header, and many clients drop
-/// long headers.
+/// A get of an absent key must return a large causal context in a normal response, not in the details of a gRPC error.
+/// Error details are sent in a header, and many clients drop long headers.
 #[tokio::test]
 async fn a_large_context_of_an_absent_key_comes_in_a_normal_answer() {
     let node = FakeNode::start().await;

@@ -301,8 +301,9 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Simulates an anti-entropy run that finishes at once. The statistics gain two replica comparisons without
-/// differences. They also gain one comparison that repaired records, or two if `partition` is `None` (all partitions).
+/// Simulates an anti-entropy run that finishes at once, by updating the statistics. Adds two replica comparisons that
+/// found no difference, and one that repaired records. If `partition` is `None` (all partitions), adds a second
+/// comparison that repaired records.
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };
@@ -497,7 +498,7 @@ fn keyspace(name: &str, n: u8) -> Keyspace {
     }
 }
 
-/// A fake epoch log that applies each proposal at once.
+/// A fake Raft log for cluster changes. It applies each proposal at once.
 pub(crate) struct FakeLog {
     state: watch::Sender<Arc<State>>,
     /// The copy of the cluster state that request handlers read. On a real node, the event loop publishes this copy.

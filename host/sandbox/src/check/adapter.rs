@@ -19,12 +19,13 @@ const SECRET_BYTES_MIN: usize = 8;
 const BATCH: usize = 64;
 const BATCH_VALUE_BYTES: usize = 1_024;
 
-/// Searches for a value that does not survive a round trip through an adapter, and for corruption that the adapter
-/// misses.
+/// Tests that a storage adapter decodes every value that it has encoded, and that it detects corruption.
 ///
-/// `samples` holds optional example values, which supply half of the test values. `secrets` are the secrets that the
-/// adapter was opened with. An adapter without secrets need not detect corruption, because records have their own
-/// checksums. An adapter with a secret must detect every change made without the secret.
+/// `samples` holds optional example values, which supply half of the test values. `secrets` are the secrets, such as
+/// encryption keys, that the adapter was opened with.
+///
+/// An adapter with a secret must detect all tampering with the encoded values. An adapter without secrets need not
+/// detect corruption, because records have their own checksums.
 ///
 /// # Errors
 /// The first counterexample that was found.
@@ -72,8 +73,8 @@ fn try_values(
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();
-    // Decode the values in reverse order, to detect an adapter whose encoding of a value depends on its position in the
-    // batch.
+    // Decode the values in reverse order. This detects a faulty adapter that can decode a value only at the batch
+    // position where it was encoded.
     let order = || (0..kept.len()).rev();
     order().for_each(|i| page.push(&[names[i]], if i == corrupt_at { &damaged } else { kept[i] }));
     let outcomes = adapter.unpack(&mut page).map_err(no_answer)?;

@@ -18,8 +18,8 @@ use wasmparser::{
 /// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
 /// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// Each instance of a nested component adds this amount to the estimated size of a plugin. The size limit [`PARTS_MAX`]
-/// thus allows about 1,000 instances.
+/// Each instance of a nested WebAssembly component counts as this many parts towards the plugin's size limit. So the
+/// limit [`PARTS_MAX`] allows about 1,000 instances.
 const INSTANCE_PARTS: u64 = 200;
 /// The maximum number of modules and components nested in a plugin, at any depth. The compiler's memory use grows
 /// quadratically with this number, because the compiler lists all earlier definitions for each new definition.
@@ -106,7 +106,8 @@ struct Scope<'a> {
     functions: Vec<Item<'a>>,
     instances: Vec<Item<'a>>,
     components: Vec<&'a [u8]>,
-    /// The number of imports of each core module. The compiler resolves these imports for each instance of the module.
+    /// For each core WebAssembly module, the number of its imports. The compiler resolves these imports again for each
+    /// instance of the module.
     modules: Vec<u64>,
     exports: BTreeMap<&'a str, Item<'a>>,
 }
@@ -138,8 +139,8 @@ impl<'a> Expansion<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // Add one to the size estimate per KiB of the core module. The compiler rescans the module each
-                    // time the enclosing component is instantiated.
+                    // Count each KiB of the core WebAssembly module towards the component's estimated size. The
+                    // compiler scans the module again for each instance of the enclosing component.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -206,8 +207,8 @@ impl<'a> Expansion<'a> {
         Ok(())
     }
 
-    /// Finishes the traversal of a component or instance type, and returns to the enclosing scope. Returns the
-    /// collected exports as an instance.
+    /// Leaves the WebAssembly component or instance type that was being traversed, and returns to the enclosing scope.
+    /// Returns an `Item` that holds the exports of the scope that was left.
     fn close(&mut self) -> Result<Item<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
         Item::instance(std::mem::replace(&mut self.scope, outer).exports)
@@ -245,14 +246,14 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // The plugin imports a core WebAssembly module, whose size is unknown. Assume the maximum size, so that
-            // instantiating the module exceeds the size limit. A later check rejects the import itself with a clear
-            // message.
+            // The size of an imported core WebAssembly module is unknown. Assume the maximum size, so that the plugin
+            // exceeds the size limit if it instantiates the module. Otherwise, the later check of imports rejects the
+            // plugin with a clear message.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // Take the import's size from the argument that was passed for it, if there is one. The argument may be larger
-        // than the import's declared type.
+        // If the parent component passed an argument for this import, use the size of that argument. The argument may
+        // be larger than the import's declared type.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -387,8 +388,8 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// Builds the error for a plugin that passes a module, component or value between its nested components. The size
-/// estimate can't follow such items, so the plugin is rejected. No toolchain produces such plugins.
+/// Builds the error for a plugin whose nested WebAssembly components pass each other a module, component or value. The
+/// sandbox can't estimate the size of such a plugin, so it rejects the plugin. No toolchain produces such plugins.
 fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }

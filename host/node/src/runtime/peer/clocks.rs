@@ -5,10 +5,11 @@ use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// How far the `clock` field of a frame to a peer may be ahead of the sender's wall clock, in milliseconds.
+/// How far the hybrid logical clock may be ahead of the wall clock and still be sent in a frame's `clock` field, in
+/// milliseconds.
 ///
-/// The field normally carries the hybrid logical clock. Older releases read the field as wall time, and would mistake a
-/// large lead for clock skew. This bound is half of the clock skew that is allowed by default.
+/// Older releases read `clock` as the sender's wall time, so they would mistake a larger lead for clock skew. The limit
+/// is half of the clock skew that is allowed by default.
 const NEAR_MS: u64 = 250;
 
 /// Builds a frame that carries `messages` to a peer, together with this node's hybrid logical clock and wall clock.
@@ -21,7 +22,7 @@ pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -
     }
 }
 
-/// Reads the sender's clocks from a received frame.
+/// Reads the sender's hybrid logical clock and wall clock from a frame that a peer sent.
 #[must_use]
 pub fn from_wire(frame: &Frame) -> Clocks {
     let hybrid = Hlc(if frame.hybrid == 0 { frame.clock } else { frame.hybrid });

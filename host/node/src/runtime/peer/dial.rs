@@ -70,7 +70,7 @@ pub(super) fn reason(status: &Status) -> String {
     if status.code() == Code::Unimplemented {
         return "the port is not a peer port (listen.peer); it may be the port for clients".to_owned();
     }
-    // A gRPC status without an underlying error came from the peer, so the status message explains the failure.
+    // If the gRPC status has no source error, the peer itself sent the status. Its message then explains the failure.
     let Some(mut error) = status.source() else { return status.message().to_owned() };
     while let Some(source) = error.source() {
         error = source;

@@ -331,14 +331,14 @@ const LIMITED_PARTS: [&str; 8] = [
     "the question",
 ];
 
-/// A peer's "too large" error names a request part, such as "the value". Returns the matching `'static` constant, so
-/// that the received string need not be leaked.
+/// Converts the text in a peer's "too large" error, such as "the value", to the equal `&'static str` constant. The
+/// alternative would be `String::leak`, which wastes memory.
 fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// What a range read or scan can return: values, keys, partition keys or a count. Each choice is sent to peers as its
-/// index in this array.
+/// What a range read or scan can return: values, keys, partition keys, a count or CRDT states. A message to a peer
+/// encodes the choice as its index in this array.
 const SHOWS: [Show; 5] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States];
 
 fn wire_show(show: Show) -> u32 {

@@ -22,7 +22,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
 /// The most messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
-/// A frame takes no further message once it has reached this size.
+/// Once a frame (a batch of messages to a peer) reaches this size, no more messages are added to it.
 const FRAME_BYTES: usize = 1 << 20;
 /// The most messages that are queued for one peer. Further messages are dropped, as a network could drop them.
 const OUTBOX_MESSAGES_MAX: usize = 65_536;
@@ -95,8 +95,8 @@ impl Link {
     pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
-            // Drop an oversized message. Sending it would break the stream that all messages to this peer share, and so
-            // would every retry.
+            // Drop an oversized message. All messages to this peer share one stream, and every attempt to send this
+            // message would break that stream.
             tracing::warn!(
                 address = self.address,
                 bytes,
@@ -171,8 +171,8 @@ async fn stay_connected(
                 return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
             }
         };
-        // Fetch the peer's authentication challenge with a small unary call. The streaming call can't do that, because
-        // it can't be retried after a challenge.
+        // Make a small unary call first, to get the peer's authentication challenge. A peer sends the challenge by
+        // rejecting a call, and a rejected streaming call can't be retried.
         let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
         match channel.call(status, |mut client, request| async move { client.control(request).await }).await {
             Ok(_) => {

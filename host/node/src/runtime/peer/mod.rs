@@ -24,12 +24,13 @@ use std::time::Duration;
 
 /// The largest frame that a node accepts. A larger frame breaks the stream.
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
-/// The bytes that a frame to a peer may need beyond the values in its last message. A frame is a batch of up to 256
-/// messages, so this allowance covers:
-/// - Up to 1 MiB of values in the messages before the last one.
+/// The space that a frame reserves for everything except the values of its last message. A frame is a batch of up to
+/// 256 messages to a peer. The reserved space covers:
+/// - Up to 1 MiB of values in the earlier messages.
 /// - The keys, causal contexts and dots of all messages. A message can have two keys of 16 KiB.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 20;
-/// The most bytes of values in one message, chosen so that the largest frame stays within [`FRAME_BYTES_LIMIT`].
+/// The limit on the total size of the values in one message to a peer. It ensures that a frame (a batch of messages)
+/// stays within [`FRAME_BYTES_LIMIT`].
 const MESSAGE_BYTES_MAX: usize = FRAME_BYTES_LIMIT - FRAME_OVERHEAD_BYTES;
 /// The largest value that nodes can send to each other. It leaves 1 MiB for the rest of the message.
 pub const VALUE_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (1 << 20);

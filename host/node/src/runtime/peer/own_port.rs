@@ -8,10 +8,11 @@ use tokio::net::{TcpListener, TcpStream};
 
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Checks whether `address` leads to the local listener `port`, by sending random bytes to the address.
+/// Checks whether `address` leads back to this node's listening socket `port`. Sends random bytes to `address`, and
+/// checks whether they arrive on `port`.
 ///
-/// Call this only before the server starts on that listener. The check closes pending connections, which forces other
-/// nodes to reconnect.
+/// Call this only before the server starts on `port`. The check closes the connections that are waiting on `port`, so
+/// other nodes must reconnect.
 pub(super) async fn leads_to(port: &TcpListener, address: &str) -> bool {
     matches!(tokio::time::timeout(WAIT, probe(port, address)).await, Ok(Ok(())))
 }

@@ -1,5 +1,5 @@
-//! The server on the peer port. It passes frames from other nodes to the event loop, and control calls to the epoch
-//! log.
+//! The server on the peer port. It passes frames (batches of messages) from other nodes to the event loop. It passes
+//! control calls, such as votes and join requests, to the Raft layer.
 
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
@@ -28,7 +28,8 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Handles control calls. The epoch log implements this trait, so that this module does not depend on Raft.
+/// Handles control calls from other nodes, such as Raft requests. The Raft layer implements this trait, so that this
+/// module does not depend on Raft.
 pub trait ControlPlane: Send + Sync + 'static {
     /// Handles one call from an authenticated node.
     fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;

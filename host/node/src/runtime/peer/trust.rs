@@ -1,11 +1,11 @@
 //! Challenge-response authentication, by which a node proves to another node that it has the cluster key.
 //!
 //! The called node rejects the first call on a connection and returns a random challenge. Every further call carries a
-//! MAC of the challenge, which is valid only on that connection. This prevents replay attacks. Only TLS stops an
+//! MAC of the challenge. The MAC is valid only on that connection, which prevents replay attacks. Only TLS stops an
 //! attacker who modifies traffic.
 //!
-//! The first release sends and expects a constant proof. Nodes also send and accept that proof until the cluster
-//! reaches [`ACCESS_LEVEL`].
+//! Nodes of the first release use a constant MAC instead. For compatibility, newer nodes also send and accept that MAC
+//! until the cluster's protocol version reaches [`ACCESS_LEVEL`].
 
 use crate::format::keys::ClusterKeys;
 use crate::security::{Connection, Security};

@@ -97,8 +97,8 @@ impl Caller {
         guarded.boxed()
     }
 
-    /// Applies the user's rate limit to the next `items` of a scan or watch. Returns the time to wait if the limit is
-    /// exceeded. Otherwise counts the items as sent and returns `None`.
+    /// Checks the user's rate limit before a scan or watch sends `items`. If the limit is exceeded, returns the time to
+    /// wait. Otherwise charges the items to the user and returns `None`.
     fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
         let state = self.state();
         let permit = self.permit(&state);

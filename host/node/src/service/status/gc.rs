@@ -8,13 +8,13 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The node warns if tombstone GC lags by more than this many epochs (numbered cluster configurations).
+/// The node warns if tombstone GC is more than this many epochs behind. An epoch is a numbered cluster configuration.
 ///
-/// Some lag is normal. GC waits until each member reports that an epoch's writes and hints are finished. That report
-/// takes two epochs, or up to four after a restart.
+/// Some lag is normal. GC waits until every member has finished an epoch's writes and delivered its hints. A member
+/// needs two epochs to report that, or up to four after a restart.
 ///
-/// A timer starts new epochs periodically, and only these epochs count as lag. Configuration changes also start epochs,
-/// but they can start many within seconds.
+/// A new epoch starts on a periodic timer, and also at each configuration change. Only the timer's epochs count as lag,
+/// because configuration changes can start many epochs within seconds.
 const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
@@ -45,8 +45,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // Report tombstone GC only if it lags by more than two epochs (numbered cluster configurations). Members normally
-    // need two epochs to confirm that an epoch's writes and hints are finished.
+    // A lag of up to two epochs (numbered cluster configurations) is normal, so do not report it. Members need that
+    // long to confirm that they have finished an epoch's writes and delivered its hints.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -93,8 +93,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node holds up tombstone GC. GC waits until every node has finished the writes and hints of the
-/// given epoch (a numbered cluster configuration), and has reported that.
+/// Explains why this node is blocking tombstone GC. Every node must first finish the writes and deliver the hints from
+/// the given epoch (a numbered cluster configuration). Each node reports when it has done so.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

@@ -12,7 +12,7 @@ pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
-    // Skip members that were declared dead. The warning would advise a restart, and a dead member must not be
+    // Skip members that were declared dead. The "node is down" warning advises a restart, but a dead member must not be
     // restarted.
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));

@@ -1,7 +1,8 @@
-//! Reads a bounded sample of the store, and scales it to estimates for each keyspace.
+//! Estimates the size of each keyspace by reading a bounded sample of the store and extrapolating.
 //!
-//! The store is ordered by the hash of the partition key, so any run of whole buckets is a uniform sample. The scan
-//! reads partition after partition until its budget is spent. A store that fits the budget is counted exactly.
+//! The store is sorted by the hash of the partition key, and each partition is divided into hash ranges (buckets). So
+//! any sequence of whole buckets is a uniform sample. Sampling reads one partition after another until its read budget
+//! is spent. If the whole store fits in the budget, the counts are exact.
 
 use bytes::Bytes;
 use mks_logic::cluster::{PurgeRule, State};
@@ -15,7 +16,8 @@ use std::ops::ControlFlow;
 /// The read budget for sampling the store. Once the budget is spent, sampling stops at the end of the current hash
 /// bucket.
 pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
-/// One partition key may use 1/`KEY_SHARE` of the read budget for sampling. The key's remaining sort keys are skipped.
+/// Sampling spends at most 1/`KEY_SHARE` of its read budget on one partition key. It then skips the remaining records
+/// of that key.
 const KEY_SHARE: u64 = 4;
 /// A sample of the store counts as expensive if it uses at least 1/`COSTLY_SHARE` of the read budget. An expensive
 /// sample is not repeated for each request.
@@ -24,7 +26,7 @@ const COSTLY_SHARE: u64 = 10;
 /// records and bytes.
 const MISSED_FACTOR: u64 = 4;
 
-/// The cost of a scan in records and bytes read. Also used for the scan's read budget.
+/// An amount of reading, in records and bytes. Describes both what sampling has read and what it may read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     records: u64,
@@ -37,7 +39,7 @@ impl Cost {
         self.bytes += bytes;
     }
 
-    /// Whether this cost is at least the fraction `1 / share` of `budget`.
+    /// Whether the records or the bytes read have reached `budget / share`.
     const fn reaches(self, budget: Self, share: u64) -> bool {
         self.records * share >= budget.records || self.bytes * share >= budget.bytes
     }
@@ -48,7 +50,7 @@ impl Cost {
 pub struct Totals {
     /// The number of keys that have a value. Each pair of partition key and sort key counts as one key.
     pub keys: u64,
-    /// The size of the records that have a value.
+    /// The total bytes of the records that are neither deleted nor expired.
     pub live_bytes: u64,
     /// The size of the records that are deleted or have expired.
     pub dead_bytes: u64,
@@ -102,14 +104,14 @@ pub struct Sample {
     pub(super) was_costly: bool,
 }
 
-/// What the scan has found of one keyspace.
+/// The counts that sampling has collected for one keyspace.
 #[derive(Debug, Default)]
 struct Tally {
     totals: Totals,
-    /// The records read under the first partition key that had too many records to read completely. These totals are
-    /// not extrapolated, because the key may be the only large one.
+    /// The totals of the first partition key that was too large to read completely. They are added to the estimate
+    /// without extrapolation, because this key may be the only large one.
     outlier: Option<Totals>,
-    /// The number of buckets read.
+    /// The number of hash buckets that were sampled for this keyspace.
     buckets: u64,
 }
 
@@ -127,7 +129,7 @@ struct Run {
 enum Stop {
     /// The current partition key is too large to read completely.
     LargeKey,
-    /// The scan's read budget ran out after this many hash buckets of the partition.
+    /// The read budget for sampling is used up. Holds the number of hash buckets that were read in this partition.
     Spent(u64),
 }
 
@@ -138,9 +140,9 @@ struct Scan {
     next_expiry_ms: u64,
     tallies: BTreeMap<KeyspaceId, Tally>,
     run: Run,
-    /// The bucket of the last record that was read.
+    /// The hash bucket (a subrange of the partition) of the last record that was read.
     bucket: u16,
-    /// Whether the scan had to stop inside a bucket.
+    /// Whether sampling had to stop in the middle of a hash bucket, because it had read twice its budget.
     is_cut: bool,
 }
 
@@ -261,9 +263,10 @@ impl Scan {
         self.tallies.iter().filter(|(_, tally)| tally.buckets > 0).map(estimate).collect()
     }
 
-    /// Whether the storage engine holds far more records and bytes than estimated. The estimate extrapolates from
-    /// `read` hash buckets to all `owned` buckets. Small differences are normal, because the engine also counts old
-    /// versions and fixed files.
+    /// Whether the storage engine reports far more records and bytes than the sample predicts. The sample covered
+    /// `read` of this node's `owned` hash buckets.
+    ///
+    /// Small differences are normal, because the engine's statistics include old versions and fixed overhead.
     fn has_missed_data(&self, stats: &StoreStats, read: u64, owned: u64) -> bool {
         let limit = |count| scale(count, owned * MISSED_FACTOR, read);
         read < owned
@@ -287,8 +290,8 @@ pub(super) fn take(
     let mut owned: Vec<_> = state.partitions().map(|partition| (partition, held(partition))).collect();
     let partitions = owned.len() as u64;
     owned.retain(|(_, held)| !held.is_empty());
-    // Read the partitions with the most keyspaces first. Otherwise the scan could miss a keyspace with few replicas,
-    // which is in only some of this node's partitions.
+    // Sample the partitions that hold the most keyspaces first. A keyspace with a low replication factor is in only
+    // some of this node's partitions, so the sample could otherwise miss it.
     owned.sort_by_key(|(_, held)| Reverse(held.len()));
     let mut scan = Scan::new(budget, wall_ms);
     let read = scan.partitions(store, &owned)?;

@@ -71,8 +71,8 @@ impl Checker<'_> {
         Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
     }
 
-    /// Returns the partitions that one of several parallel readers must read. The partitions are split into `segments`
-    /// ranges, and `segment` selects one. If `segments` is 0, there is a single range.
+    /// Returns the partitions that one reader of a parallel scan must read. Divides all partitions into `segments`
+    /// ranges, and returns the range with the index `segment`. If `segments` is 0, returns all partitions.
     pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
         let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
         if segments > count || segment >= segments {
