@@ -1,7 +1,7 @@
-//! A node as a library: the sockets, disks, clocks and threads around `mks-logic`, which makes all decisions about
-//! data.
+//! The I/O layer of a node, as a library: sockets, disks, clocks and threads. The crate `mks-logic` makes all decisions
+//! about data.
 //!
-//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+//! Each module below may import only the modules that are declared before it. A test checks this.
 
 pub mod os;
 pub mod format;

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The interval between resizes of the metadata cache. The allocator takes a second to return freed memory. With a
-/// shorter interval, memory usage would still look too high, and the cache would shrink twice.
+/// The interval between resizes of the metadata cache. After the cache shrinks, the allocator takes a second to return
+/// the memory to the operating system. An earlier check would still see high memory usage, and would shrink the cache
+/// again.
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn log(budget: &Budget) {

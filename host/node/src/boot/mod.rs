@@ -356,8 +356,9 @@ impl Booted {
     }
 
     /// Loads the anti-entropy digests on a blocking thread. Missing or damaged digests are rebuilt from all records.
-    /// Also returns the keys that scrub has restored but not yet compared with the other owners. Returns `None` if the
-    /// node is stopped during the load.
+    ///
+    /// Also returns the keys whose damaged records a scrub has restored, and that must still be compared with the other
+    /// replicas. Returns `None` if the node is stopped during the load.
     async fn digests(
         &self,
         state: &State,
@@ -422,8 +423,8 @@ fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<a
     }
 }
 
-/// Derives the seed of the node's random number generator from the random boot id. Gossip uses the generator, and does
-/// not need a secret seed.
+/// Derives a seed for the node's random number generator from `boot_id`, the random id of this process. The seed need
+/// not be secret, because the generator is used for gossip.
 fn seed(boot_id: u128) -> u64 {
     (boot_id >> 64) as u64 ^ boot_id as u64
 }

@@ -1,5 +1,5 @@
-//! Submits the node's proposed entries to the epoch log, one at a time. This module does not retry: `mks_logic`
-//! proposes a failed entry again.
+//! Submits this node's proposals to the cluster's Raft log, one at a time. A failed proposal is not retried here,
+//! because the node's state machine (`mks_logic`) makes the proposal again.
 
 use crate::boot::config::Config;
 use crate::cluster::epoch_log::{EpochLog as _, RaftLog};
@@ -23,9 +23,9 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
             drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
-            // The log entry `Left` removes this node from the cluster, so the node can't serve requests afterwards.
-            // Delay that entry until the drain period ends. Meanwhile the node still serves, but reports that it is not
-            // ready.
+            // Once the `Left` entry is committed, this node is out of the cluster and can't serve requests. So don't
+            // propose it until the `drain` period has passed. During that period, the node still serves requests but
+            // reports that it is not ready.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

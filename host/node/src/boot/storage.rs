@@ -69,10 +69,11 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // Open the storage engine at low thread priority, so that its compaction threads inherit that priority. Two cases
-    // keep normal priority:
-    // - The engine is a plugin. Client requests wait for that plugin's thread.
-    // - A second (shadow) engine runs on trial. The speeds of the two engines are compared.
+    // Open the storage engine at low thread priority, so that its compaction threads inherit that priority. Use normal
+    // priority in two cases:
+    // - The engine is a plugin, because client requests then wait for the plugin's thread.
+    // - A second engine is being tested beside the active one, because a low priority would distort the comparison of
+    //   their speeds.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));

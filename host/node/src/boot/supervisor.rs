@@ -14,8 +14,8 @@ const WAITING_MAX: usize = 16;
 /// A change of the node's state that is reported to systemd.
 #[derive(Debug)]
 pub(super) enum Notification {
-    /// Sent to systemd as soon as the store is open. Waiting for other nodes first could deadlock, because systemd may
-    /// start those nodes only after this notification.
+    /// Tells systemd that the node has started. It is sent as soon as the store is open, without waiting for other
+    /// nodes. Waiting could deadlock, because systemd may start the other nodes only after this notification.
     Started,
     Reloading,
     Reloaded,

@@ -4,11 +4,11 @@
 //! format version (1 byte) | checksum (8 bytes) | position
 //! ```
 //!
+//! The position says where the query resumes. It is a sort key for a range read, a storage engine key for a scan, and
+//! one cursor per partition for a watch.
+//!
 //! The checksum covers the cluster id, the query and the position. It detects damaged tokens and tokens of other
 //! queries.
-//!
-//! A range read stores a sort key as its position. A scan stores a storage engine key, and a watch stores a list of
-//! cursors.
 
 use blake3::Hasher;
 use bytes::Bytes;
@@ -23,8 +23,8 @@ const CHECK: usize = 8;
 #[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
 pub struct BadToken;
 
-/// A hasher that was fed the parameters of a range read, scan or watch. A token's checksum is computed with this
-/// hasher, so the token is valid only for that query.
+/// Computes the checksum of a continuation token. The checksum includes the parameters of the range read, scan or
+/// watch, so the token is valid only for that query.
 struct Query(Hasher);
 
 impl Query {

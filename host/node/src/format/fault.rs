@@ -9,7 +9,7 @@ use mks_logic::protocol::error::OpError;
 use mks_proto::v1::ErrorDetail;
 use tonic::Status;
 
-/// Why a request failed, and how much of it took effect.
+/// An error for a client: why the request failed, and how many replicas acknowledged it anyway.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Fault {
@@ -23,11 +23,11 @@ pub struct Fault {
     pub needed: u8,
     /// The number of owners of the key.
     pub owners: u8,
-    /// If a read found no value: the causal context token of that read. Empty for other errors.
+    /// The causal context token, if the error is a read that found no value. Empty for other errors.
     pub context: Bytes,
-    /// If a read found no value: the client's updated session token. Empty for other errors.
+    /// The client's updated session token, if the error is a read that found no value. Empty for other errors.
     pub session: Bytes,
-    /// The number of fallback nodes that acknowledged a hint for an owner.
+    /// The number of fallback nodes that stored the write as a hint (hinted handoff).
     pub hints: u8,
 }
 

@@ -20,7 +20,7 @@ pub enum Detail {
     Data,
     /// The key, its value and its timestamp. In causal keyspaces, also the causal context of the read.
     Answer,
-    /// The key, its timestamp and its causal context, with only the size of its value.
+    /// The key, its timestamp, its causal context and the size of its value. The value itself is left out.
     Keys,
 }
 

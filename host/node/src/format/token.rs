@@ -137,8 +137,8 @@ impl Tokens {
     }
 }
 
-/// Creates the causal context, session and page tokens for the reply to one request. The inner value is `None` if the
-/// reply needs no tokens.
+/// Creates the tokens in the reply to one request: causal context tokens, the session token and the pagination token.
+/// Holds `None` if the reply needs no tokens.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -156,7 +156,8 @@ struct SignerState {
 impl TokenSigner {
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
-        // Keyspaces with a data type (CRDT) have neither causal contexts nor session guarantees, so they need no token.
+        // Keys in CRDT keyspaces need no token, because those keyspaces have neither causal contexts nor session
+        // guarantees.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
             keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())

@@ -10,7 +10,7 @@ pub use mks_proto::v1::Warning;
 pub enum Scope {
     /// Warnings of this scope come from one node's own observations. To find them all, query every node.
     Node,
-    /// Warnings of this scope come from the replicated cluster state, so any one node can report them.
+    /// The warning is about the whole cluster. It is derived from replicated state, so querying any one node finds it.
     Cluster,
 }
 

@@ -33,7 +33,7 @@ pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
     /// How many bytes of the current HTTP/2 frame's header have arrived.
     seen: usize,
-    /// Whether the next byte is the length of the padding at the end of the payload.
+    /// Whether the next byte is the HTTP/2 frame's Pad Length field.
     padded: bool,
     /// The bytes of the frame's payload that remain before its HPACK header block.
     before: usize,
@@ -138,12 +138,12 @@ struct Block {
     /// The HPACK integer that is being decoded. Inside a string literal, this is the number of bytes left in the
     /// string.
     number: usize,
-    /// The bit position of the next byte of a multi-byte HPACK integer, plus one. Zero while no such integer is being
-    /// decoded.
+    /// Zero unless a multi-byte HPACK integer is being decoded. The integer's next byte is then shifted left by `shift
+    /// - 1` bits.
     shift: u32,
     huffman: bool,
-    /// Whether the header being parsed is `:authority`. For a partly read header name, this is true if the bytes so far
-    /// match.
+    /// Whether the header being parsed is `:authority`. While the header's name is still incomplete, this is true if
+    /// the name so far is a prefix of `:authority`.
     authority: bool,
     /// Whether the parser is inside the brackets of an IPv6 address, where `%` is legal.
     bracket: bool,
@@ -263,8 +263,9 @@ mod tests {
         [&length, text.as_bytes()].concat()
     }
 
-    /// Builds the HPACK header block of a gRPC call. The method and the scheme are table indexes, and one extra header
-    /// is marked never-indexed. The name of `:authority` is a literal if `by_name` is set, and otherwise a table index.
+    /// Builds the HPACK-encoded headers of a gRPC test call. If `by_name` is true, the header name `:authority` is
+    /// spelled out. Otherwise it is encoded as an index into the HPACK table, as the method and the scheme always are.
+    /// One extra header uses HPACK's never-indexed encoding.
     fn block(authority: &str, by_name: bool) -> Vec<u8> {
         let name = if by_name { [&[0x40][..], &string(":authority")].concat() } else { vec![0x41] };
         let path = [&[0x44][..], &string("/mks.v1.Kv/Get")].concat();
@@ -277,8 +278,8 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// Builds the bytes that a test client sends on one connection. The client repeats one header block in every kind
-    /// of HTTP/2 header frame. The client also sends that block as a request body.
+    /// Builds the bytes that a test client sends on one HTTP/2 connection. The same encoded headers appear in each kind
+    /// of frame that can carry headers. They also appear as a request body.
     fn connection(authority: &str, by_name: bool) -> Vec<u8> {
         let block = block(authority, by_name);
         let (first, second) = block.split_at(block.len() / 2);

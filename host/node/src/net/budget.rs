@@ -13,15 +13,15 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// Requests and responses up to this size may exceed the memory budget, until usage reaches twice the budget. Small
-/// requests therefore still succeed while large requests are rejected.
+/// The size up to which a request or response counts as small. Small ones are accepted until memory usage reaches twice
+/// the budget. So they still succeed when the budget is used up and large ones are rejected.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// The longest normal delay in noticing that a receive timeout has expired. A longer delay means that this node itself
-/// was stalled, so the client's timeout restarts.
+/// If a receive timer fires more than this much too late, this node itself was stalled. The client is then not at
+/// fault, so its timeout restarts.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
-/// The memory budget for buffers that all client connections share. The limit applies separately to partly received
-/// requests, to unread responses, and to unread results of scans and watches.
+/// Limits the buffer memory of all client connections together. There are three pools, each with the same limit: partly
+/// received requests, unread scan and watch results, and all other unread responses.
 #[derive(Debug)]
 pub struct BufferBudget {
     pub(super) bytes_max: usize,
@@ -98,11 +98,10 @@ impl Drop for Share {
     }
 }
 
-/// A gRPC request body whose buffered bytes count against the memory budget. These bytes are the partly received
-/// message, plus any data that arrived with that message.
+/// Wraps a gRPC request body, and charges its buffered bytes to the memory budget.
 ///
-/// When the gRPC service polls for more data, it has consumed all earlier messages. Their bytes are then returned to
-/// the budget.
+/// The charge covers the partly received message, and any earlier messages that arrived in the same chunk. The earlier
+/// messages are no longer charged once the gRPC service polls for more data, because it has consumed them by then.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,
@@ -179,8 +178,8 @@ impl MessageTimer {
                 );
                 return Poll::Ready(tonic::Status::deadline_exceeded(message));
             }
-            // This node was not reading the request when the timeout expired, so the client may have been blocked by
-            // flow control. Restart the timeout.
+            // Restart the timeout, because the delay may be this node's fault. The node was not reading when the
+            // timeout expired, so flow control may have kept the client from sending.
             self.sleep = None;
         }
     }

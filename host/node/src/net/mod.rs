@@ -187,8 +187,8 @@ pub(crate) async fn linger(mut stream: Stream) {
     drop(timeout(LINGER_MAX, read).await);
 }
 
-/// A stream that replays the bytes already read from it (`head`), and then continues with the unread bytes. The
-/// callback `change` may modify any byte before the reader gets that byte.
+/// A stream that first returns `head`, the bytes that were already read from the inner stream, and then the rest of
+/// that stream. The callback `change` may modify the bytes before they are returned.
 #[derive(Debug)]
 pub(crate) struct Rewound<S, F, const N: usize> {
     head: [u8; N],

@@ -1,10 +1,10 @@
-//! Counts a response body against the memory budget until the body has been written to the client.
+//! Charges a response body to the memory budget until the body has been written to the client.
 //!
-//! A body consists of frames. HTTP libraries buffer a whole frame even while flow control blocks sending. So each frame
-//! stays counted until its last byte is written.
+//! HTTP libraries buffer a whole body frame, even while flow control blocks sending. So each frame stays charged until
+//! its last byte is written.
 //!
-//! Each frame is passed to the library in chunks. The progress from chunk to chunk distinguishes a slow client from a
-//! stalled client.
+//! Each frame is handed to the library in smaller chunks, so that the node can see progress. A slow client still
+//! consumes chunks, but a stalled client does not.
 
 use super::unread::{Pool, Reservation, Unread, Unwritten};
 use bytes::Bytes;
@@ -25,8 +25,9 @@ pub(crate) struct Outgoing<B> {
     pool: Pool,
     /// The part of the current body frame that the HTTP library has not received yet.
     rest: Bytes,
-    /// Whether the response body has sent its first frame. A small first frame is exempt from the memory budget. Later
-    /// frames are never exempt, because a streaming response may buffer much more data.
+    /// Whether the first frame of the response body has been sent. Only the first frame is exempt from the memory
+    /// budget, and only if it is small. A streaming response can have many frames, so exempting all small frames would
+    /// let it buffer too much.
     has_begun: bool,
 }
 

@@ -18,7 +18,8 @@ use tonic::{Code, Status};
 /// The length of the prefix of each gRPC message: a flag byte and a four-byte length.
 const HEAD_BYTES: usize = 5;
 
-/// The ids of `Kv.Session` operations that arrived in oversized messages, with the error for each message.
+/// The oversized messages that a `Kv.Session` stream has rejected. Each entry holds the ids of the operations in one
+/// message, and the error to return for them.
 #[derive(Debug, Default)]
 pub(crate) struct Refused(Mutex<Vec<(Vec<u64>, Fault)>>);
 
@@ -27,8 +28,8 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Takes the errors that the client has yet to receive, one for each oversized message. The session handler sees an
-    /// empty message where each oversized message was.
+    /// Removes and returns the pending errors, one for each oversized message. The `Kv.Session` handler receives an
+    /// empty message instead of each oversized one.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -39,20 +39,20 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENT_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a peer connection may stay open before its first call. Nodes connect only when they have a call to make.
 const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time that a client has to finish a partly sent message. Other nodes have no such limit, because they may send
-/// larger messages over slow links.
+/// The time that a client has to finish a partly sent message. The limit does not apply to messages from other nodes,
+/// which may be larger and may cross slow links.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// The most cancelled calls that may be queued on one connection. Above this limit, the HTTP/2 library closes the
-/// connection, which ends all its sessions.
+/// The most calls per connection that the client has cancelled before the server picked them up. Above this limit, the
+/// HTTP/2 library closes the connection, including all its `Kv.Session` streams.
 ///
-/// The limit is high because a node that was paused receives many timed-out calls at once. A limit is still needed,
-/// because each queued call keeps its headers in memory.
+/// The limit is high because a node that resumes after a pause finds many calls that have already timed out. A limit is
+/// still needed, because each such call keeps its headers in memory.
 const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
-/// The HTTP/2 library closes a connection after sending this many stream resets. The limit is high because well-behaved
-/// clients cause resets too. For example, a rejected large message may still have 64 frames in flight
-/// ([`STREAM_WINDOW_BYTES`]). Each of those frames can cause a reset.
+/// The most stream resets that the HTTP/2 library sends on a connection before it closes the connection. The limit is
+/// high because well-behaved clients cause resets too. For example, when the server rejects a large message, up to 64
+/// of its frames may still be in flight ([`STREAM_WINDOW_BYTES`]). The library may answer each late frame with a reset.
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The flow control window: the bytes that a client may send on a connection before the node has consumed them.

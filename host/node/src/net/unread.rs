@@ -26,8 +26,8 @@ const PAGE_BYTES: usize = 4 << 20;
 const STALL: Duration = Duration::from_secs(2);
 const STALL_CHECK_PERIOD: Duration = Duration::from_millis(250);
 
-/// Selects the memory pool that accounts for a response until the client has read it. A handler stores its choice in
-/// the HTTP response's extensions.
+/// The memory pool that a response is charged to until the client has read it. A handler selects the pool by putting
+/// this value into the HTTP response's extensions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Pool {
     #[default]
@@ -74,11 +74,11 @@ impl Unread {
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
     }
 
-    /// Reserves memory for the values of a reply, until the reservation is dropped.
+    /// Reserves memory for the values that a reply returns to the client. Dropping the reservation releases the memory.
     ///
     /// # Errors
-    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. The reply to a write is
-    /// never rejected, because the write has taken effect.
+    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. This never happens for the
+    /// reply to a write, because the write has already taken effect.
     pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Reservation, Fault> {
         let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let held = Reservation::new(self, Pool::Answers, bytes);
@@ -195,8 +195,8 @@ impl Reservation {
         let (who, held, limit) = if all > pool_max {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
-            // This connection is over its memory limit. One large response alone may exceed the limit, so this branch
-            // is reached only if the client also has earlier unread responses.
+            // This connection is over its memory limit. A single response is allowed to exceed the limit, so a response
+            // is rejected here only if the connection also has earlier unread responses.
             ("this client has", own, part)
         } else {
             return Ok(());

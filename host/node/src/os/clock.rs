@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::Instant;
 
-/// A node's wall clock and monotonic clock. The event loop reads them, and each frame to a peer carries their time.
+/// A node's wall clock and monotonic clock. The event loop reads them, and messages to peers carry a clock reading.
 #[derive(Debug)]
 pub struct NodeClock {
     began: Instant,

@@ -26,8 +26,8 @@ pub struct Lifecycle {
     pub copying: ArcSwapOption<String>,
     /// The number of records read so far to compute the anti-entropy digests at startup.
     pub digested: AtomicU64,
-    /// Whether this node is leaving the cluster and has handed over all its data. The node exits once load balancers
-    /// have had time to notice.
+    /// Whether this node is leaving the cluster and has transferred all its data to other nodes. The node then reports
+    /// that it is not ready, and exits after a delay that lets load balancers notice.
     pub has_handed_over: AtomicBool,
     is_running: AtomicBool,
     is_draining: AtomicBool,

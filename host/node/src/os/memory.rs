@@ -18,8 +18,8 @@ const BASE_BYTES: u64 = 96 * MIB;
 /// at least [`META_CACHE_BYTES_MIN`].
 const META_CACHE_DIVISOR: u64 = 16;
 const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
-/// The buffer sizes on a node without a memory limit. The first is for all incoming requests, and the second for one
-/// peer's outgoing messages.
+/// The default buffer sizes, for a node without a memory limit. `INTAKE_BYTES` is for all incoming requests together.
+/// `OUTBOX_BYTES` is for the outgoing messages to one peer.
 const INTAKE_BYTES: usize = 256 << 20;
 const OUTBOX_BYTES: usize = 128 << 20;
 /// On a node without a memory limit, the buffer for incoming requests holds at least this number of maximum-size batch
@@ -58,14 +58,15 @@ impl Budget {
         }
     }
 
-    /// Fits this memory budget into `limit` bytes, for a node with `engines` storage engines. The shares of the engines
-    /// and the queues can only shrink, but the metadata cache's share may grow.
+    /// Scales this memory budget down to fit into `limit` bytes, for a node with `engines` storage engines.
     ///
-    /// The memory that an idle node needs is set aside first. Of the remainder, the engines get at most two fifths.
-    /// Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
+    /// The memory that an idle node needs is subtracted first. The rest is divided as follows:
+    /// - The engines together get at most two fifths.
+    /// - Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
+    /// - The metadata cache gets everything that the engines don't get. Only this share can be larger than in `self`.
     ///
-    /// The metadata cache gets all of the remainder that the engines leave. Its share thus overlaps with the shares of
-    /// the queues, which are seldom all full. The cache shrinks when memory runs short.
+    /// The queues' memory is thus also promised to the cache. This works because the queues are seldom all full, and
+    /// the cache shrinks when memory runs short.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);

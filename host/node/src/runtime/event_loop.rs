@@ -89,7 +89,7 @@ pub struct EventLoopParts {
     pub states: watch::Receiver<Arc<State>>,
     /// Carries proposed log entries from the node's state machine to Raft.
     pub proposals: mpsc::Sender<Entry>,
-    /// Signs and sends gossip datagrams.
+    /// Encrypts and sends gossip datagrams.
     pub gossip: GossipSender,
     /// Receives and verifies gossip datagrams.
     pub datagrams: GossipReceiver,
@@ -112,8 +112,8 @@ struct EventLoop {
     parts: EventLoopParts,
     /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// Results of reads that hit the metadata cache. The node's state machine receives these results as soon as it has
-    /// finished its current step.
+    /// The results of disk reads that the metadata cache answered at once. They are passed to the node's state machine
+    /// right after it has handled the current input.
     cache_hits: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
@@ -122,8 +122,8 @@ struct EventLoop {
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// The peers that disagree with this node about the ring of an epoch. The value is the last epoch for which this
-    /// node logged the disagreement.
+    /// The peers whose ring differs from this node's ring for the same configuration version (epoch). Maps each such
+    /// peer to the last epoch for which the mismatch was logged.
     forked: BTreeMap<NodeId, Epoch>,
     /// The node's statistics as of the last metrics update. The next update increments each metric by the change since
     /// then.
@@ -256,9 +256,9 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. Replies with the statistics from just before the start, as a
-    /// baseline for tracking progress. Only the field `demanded` is read after the start. That field counts the pending
-    /// comparisons with other replicas.
+    /// Starts anti-entropy on an operator's request. The reply holds the statistics from just before the start, so that
+    /// the caller can measure progress. The exception is `demanded`, the number of replica comparisons still to run,
+    /// which includes those just requested.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -268,9 +268,9 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. Replies with the statistics from just before the start, as a baseline
-    /// for tracking progress. Only the field `demanded` is read after the start. That field counts the partitions left
-    /// to scrub.
+    /// Starts a scrub on an operator's request. The reply holds the statistics from just before the start, so that the
+    /// caller can measure progress. The exception is `demanded`, the number of partitions still to scrub, which
+    /// includes those just requested.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -366,8 +366,8 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // Exit if the cluster has admitted a newer process with this node's id. A node that was removed from the
-        // cluster does not exit here. The epoch log stops that node, and reports the exact reason.
+        // Exit if a newer process has taken over this node's id. If this node was removed from the cluster instead,
+        // don't exit here: the Raft module stops the node and reports the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }

@@ -299,7 +299,7 @@ mod tests {
         let (sink, mut reader, thread) = running(Form::Text);
         let line = |number: usize| format!("{number} {}\n", "x".repeat(1_000)).into_bytes();
         let all = 4 * QUEUE_BYTES_MAX / 1_000;
-        // Logging must not block, although nothing reads from the pipe that receives the log lines.
+        // Nothing reads from the log pipe yet, so it fills up. Logging must still not block.
         (0..all).for_each(|number| sink.add(&line(number), false));
         let (mut read, mut missing, mut text) = (0, 0, String::new());
         while read + missing < all {

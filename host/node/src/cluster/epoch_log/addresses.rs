@@ -95,8 +95,8 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
     }
 }
 
-/// Refuses a join if `address` is still in use by the member `other`. The epoch log lists that member as the holder of
-/// the address.
+/// Returns a refusal if the joining node wants an address that a running member still uses. `other` is the member to
+/// which the cluster state assigns `address`.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let boot_id = if other == core.options.node {

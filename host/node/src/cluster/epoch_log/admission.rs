@@ -1,5 +1,5 @@
-//! Admits a node to the cluster, at its first start and after each restart. Each admitted start of a node gets a new
-//! number, called its incarnation.
+//! Admits a node to the cluster, at its first start and after each restart. Each time, the cluster gives the node a new
+//! incarnation number.
 
 use super::addresses::{AddressConflict, check_addresses, discover};
 use super::fence::old_release;
@@ -25,8 +25,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time between two log lines that report why this node is still waiting to join the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
-/// How long this node waits for its accepted join to appear in its own copy of the Raft log. On a timeout, the node
-/// sends another join request.
+/// After the leader accepts this node's join request, the node waits this long for the join entry to reach its local
+/// Raft log. On a timeout, the node sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
@@ -68,8 +68,8 @@ pub(super) async fn join(core: Arc<Core>) {
     keep_addresses(&core).await;
 }
 
-/// Registers this node's addresses again whenever the epoch log's copy is wrong. The copy becomes wrong if another
-/// member takes over an address while this node is unreachable.
+/// Sends a new join request whenever the Raft log lists the wrong addresses for this node. That happens if another
+/// member took over one of the addresses while this node was unreachable.
 async fn keep_addresses(core: &Arc<Core>) {
     let mut state = core.state.clone();
     let (mut reported_addresses, mut reported) = (BTreeSet::new(), false);
@@ -104,9 +104,9 @@ enum JoinError {
     Later(String),
 }
 
-/// Runs one round of join attempts, and stops at the first admission or rejection. If this node is the leader, it first
-/// handles its own request. It then tries each reachable node. `reported_addresses` collects the member addresses that
-/// other nodes report.
+/// Sends this node's join request to each reachable node in turn, until one admits or rejects it. If this node is the
+/// Raft leader, it first tries to admit itself. Member addresses that other nodes report are added to
+/// `reported_addresses`.
 async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
@@ -192,10 +192,10 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // Reject a joining node whose release does not support the cluster's feature level.
+    // Reject a joining node whose release is too old for the cluster's feature level (protocol version).
     //
-    // The level may rise just after this check, which is harmless. A node that is too old for the new level can't apply
-    // the log, so it retries its join. This check then rejects the retry, and the node never becomes active.
+    // The cluster may raise its level just after this check. That race is harmless: the old node can't apply the Raft
+    // log, so it never becomes active. It sends another join request, which this check rejects.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());

@@ -1,8 +1,10 @@
-//! Encodes everything that the epoch log stores or sends: a format byte, then the value in postcard format.
+//! Encodes everything that the epoch log (the cluster's Raft log) stores or sends. An encoded value is one format byte,
+//! followed by the value in postcard format.
 //!
 //! Later releases can extend the encoding in two ways:
-//! - They can append fields to the cluster state. The state starts with its feature level, unless that level is 0.
-//! - They can append an extension to a message. Older releases neither send nor read extensions.
+//! - They can append fields to the cluster state. An encoded state starts with its feature level (protocol version),
+//!   which is omitted for level 0.
+//! - They can append extra data, called an extension, to a message. Older releases ignore that data.
 
 use mks_logic::port::StoreError;
 use serde::Serialize;
@@ -10,12 +12,13 @@ use serde::de::DeserializeOwned;
 
 /// The first byte of every stored value and every message. It identifies the format.
 const FORMAT: u8 = 7;
-/// The format byte of a cluster state at feature level 1 or higher. The level and then the state follow this byte.
+/// The first byte of an encoded cluster state whose feature level (protocol version) is 1 or higher. The feature level
+/// follows, and then the state.
 ///
-/// An old release rejects this unknown byte, and so can't silently ignore the fields that newer levels have added.
+/// Old releases don't know this byte, so they fail to decode the state instead of silently dropping its newer fields.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Zero bytes that are appended to an encoded cluster state before decoding. A state from an earlier release lacks the
-/// newer fields. Each missing field consumes one of these bytes, and decodes as zero.
+/// Zero padding that lets this release decode a cluster state from an older release. The older state lacks the newest
+/// fields. The padding is appended before decoding, so each missing field reads one byte and gets the value zero.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
 /// Why a value could not be encoded or decoded.
@@ -68,7 +71,8 @@ pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default
     Ok((value, new))
 }
 
-/// Encodes a value whose last field is a cluster state at feature level `level`.
+/// Encodes a value that contains the cluster state, which must be the value's last field. `level` is the feature level
+/// (protocol version) of that state.
 pub(super) fn encode_state<T: Serialize>(level: u32, value: &T) -> Encoded {
     if level == 0 {
         return encode("state", value);

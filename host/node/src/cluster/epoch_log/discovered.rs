@@ -6,8 +6,8 @@ use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-/// The maximum number of addresses that a node probes in one search for members. A few members are enough to find all
-/// others.
+/// The most addresses that a node probes when it searches for the other members. Reaching a few members is enough,
+/// because they report the addresses of the rest.
 pub(super) const PROBES_MAX: usize = 64;
 
 /// The addresses at which members have actually responded. A member's address is valid until the epoch log records that
@@ -17,8 +17,8 @@ pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// The member's boot id in the Raft log when the address was discovered. A member picks a random boot id at each
-    /// start. So a different id in the log means that the member has restarted, and the address is obsolete.
+    /// The member's boot id (a random id that changes at every restart) when this address was discovered. If the Raft
+    /// log later shows another boot id, the member has restarted and this address is obsolete.
     boot_id: u128,
     address: String,
 }
@@ -32,7 +32,7 @@ impl Discovered {
         found.insert(node, Location { boot_id: member.boot_id, address: address.to_owned() });
     }
 
-    /// Records the peer address in a join request, if the request is from a known member.
+    /// Remembers the address that a joining node advertises, if that node is already a member.
     pub(super) fn record_join(&self, state: &State, join: &Join) {
         let is_member = |join: &Join| state.members.get(&join.node).is_some_and(|m| m.directory == join.directory);
         if join.cluster == state.cluster && is_member(join) {
@@ -49,7 +49,8 @@ impl Discovered {
         (!address.is_empty()).then(|| address.clone())
     }
 
-    /// The discovered addresses of members for which the epoch log lists a different address.
+    /// Returns the addresses at which members have actually responded, but only those that differ from the addresses in
+    /// the Raft log.
     pub(super) fn all(&self, state: &State) -> Vec<String> {
         let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let differs = |(node, location): &(&NodeId, &Location)| {

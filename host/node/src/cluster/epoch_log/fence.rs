@@ -26,10 +26,10 @@ pub(super) async fn watch_fences(core: Arc<Core>) {
     }
 }
 
-/// Checks the cluster state for a reason to stop this process, and returns that reason.
+/// Returns the reason why this process must stop, if the cluster state contains one.
 ///
-/// The caller keeps two flags between calls. `granted` is set once the cluster has admitted this process. `leaving` is
-/// set once this node has been asked to leave the cluster.
+/// This function updates two flags, which the caller must keep between calls. `granted` records that the cluster has
+/// admitted this process. `leaving` records that this node was asked to leave the cluster.
 fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
     let (node, supported) = (core.options.node, core.options.level);
     if state.level > supported {

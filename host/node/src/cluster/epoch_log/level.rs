@@ -13,16 +13,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// The longest sleep of the task that raises the cluster's feature level (protocol version).
+/// The longest pause between the leader's checks of whether all members support a newer protocol version.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for querying the feature level of one member.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
-/// The initial and maximum delay between rounds in which the leader queries the members' feature levels.
+/// The backoff between the leader's attempts to ask all members which protocol version they support: first the initial
+/// delay, then the maximum.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Maps each member that is not dead to its boot id, the random id of its current run. The cluster can enable new
-/// features only if all these members support them.
+/// Maps each member to its boot id, a random id that changes at every restart. Members that were declared dead are left
+/// out, because the cluster enables new features without waiting for them.
 type MemberBootIds = BTreeMap<NodeId, u128>;
 
 /// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
@@ -75,8 +76,9 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// Returns the highest feature level that `node` supports, according to its report. `None` unless the report carries
-/// `boot_id`, the random id of the node's latest start. Nodes that run the first release report no such id.
+/// Returns the highest feature level (protocol version) that `node` has reported. Returns `None` unless the report came
+/// from the node's current process, which `boot_id` identifies. Reports from the oldest release have no boot id, so
+/// they yield `None` too.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -94,8 +96,9 @@ async fn raise(core: &Core, entry: Entry) {
 /// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
 /// respond. Logs only when that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // A new cluster can form even if some members run an older release, so don't log such members until the ring
-    // exists. Do log them if the cluster must start with access control, which needs a newer release.
+    // While the cluster is still forming, don't log members that run an older release: they don't prevent it from
+    // forming. The exception is a cluster that must start with access control, because older releases lack that
+    // feature.
     if state.ring.is_none() && !core.options.users {
         return;
     }

@@ -39,8 +39,8 @@ const ENTRIES_WAIT: Duration = Duration::from_secs(6);
 const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
-/// Only a few large messages may be in flight to Raft learners at once. A message that is unanswered after this time
-/// stops counting towards that limit.
+/// A large message to a Raft learner must hold a semaphore permit, so that only a few are in flight at once. If the
+/// learner has not answered after this time, the permit is released anyway.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// When each node last answered an AppendEntries call of this node.
@@ -121,8 +121,8 @@ pub(super) struct Connection {
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
-    /// The last heartbeat that the peer acknowledged, with its time. Sending any other message to the peer resets this
-    /// field to `None`.
+    /// The last heartbeat that the peer acknowledged, and when. An identical heartbeat to a learner is skipped if this
+    /// one is recent. Reset to `None` when another AppendEntries call is sent.
     last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
@@ -137,8 +137,8 @@ struct Sending {
     answer: JoinSet<Result<Bytes, WireError>>,
 }
 
-/// The content of a heartbeat: the leader's Raft vote (term and node id), and the log ids of the follower's last entry
-/// and of the last committed entry.
+/// The content of a Raft heartbeat: (the leader's term and node id, the id of the follower's last log entry, the id of
+/// the last committed entry).
 type Heartbeat = (Vote, Option<LogId>, Option<LogId>);
 
 type CallError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
@@ -163,10 +163,11 @@ impl Connection {
         encode("control message", &Envelope { cluster, to: self.target, message }).map_err(|e| Unreachable::new(&e))
     }
 
-    /// Sends entries and waits for the response, until openraft cancels the call.
+    /// Sends log entries to the peer and waits for the response.
     ///
-    /// openraft cancels after one heartbeat interval, and retries with the same entries. Sending a large entry to
-    /// hundreds of nodes takes longer. So the call continues in a task, and the retry waits for that task.
+    /// openraft cancels this future after one heartbeat interval, and then retries with the same entries. That is too
+    /// short to send a large entry to hundreds of nodes. So the RPC runs in a separate task that survives the
+    /// cancellation. A retry waits for that task instead of sending the entries again.
     async fn send(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -202,8 +203,8 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // A semaphore limits the large messages in flight to learners. Release this call's permit early, so that a
-            // learner that is down does not block the messages to other learners.
+            // The learner is slow to respond, and may be down. Release the semaphore permit while the call continues,
+            // so that large messages to other learners are not blocked.
             drop(permit);
             call.await
         });
@@ -312,8 +313,8 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // If the follower refuses the first chunk, the snapshot transfer need not go back to the beginning. So the
-        // error is `Unreachable`, not `SnapshotMismatch`.
+        // A refused first chunk yields `Unreachable`, not `SnapshotMismatch`. The latter restarts the snapshot
+        // transfer, which is pointless at the first chunk.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

@@ -30,8 +30,8 @@ pub struct Options {
     pub expect: u32,
     /// If this node creates the cluster: the name and hash of the conflict resolver of the first keyspace.
     pub resolver: (String, ResolverHash),
-    /// The longest duration of an epoch, which is one version of the cluster configuration. The leader then starts a
-    /// new epoch even if nothing has changed, because tombstone GC only advances from epoch to epoch.
+    /// The leader starts a new epoch (a version of the cluster configuration) at least this often, even if nothing has
+    /// changed. Tombstone GC needs this, because it makes progress only when a new epoch starts.
     pub epoch_period: Duration,
     /// Whether this node, as the leader, accepts new nodes into a running cluster without an operator's approval.
     pub auto_accept: bool,
@@ -58,8 +58,8 @@ pub struct Timing {
     pub election_ms: u64,
     /// The width of the range from which the election timeout is drawn.
     pub election_window_ms: u64,
-    /// Each member adds a multiple of this time to its Raft election timeout, based on its position in the member list.
-    /// Two nodes therefore seldom start an election at the same time.
+    /// Staggers the Raft election timeouts, so that two nodes seldom start an election at the same time. Each member
+    /// adds a multiple of this time to its timeout. The multiple depends on the member's index in the member list.
     pub stagger_ms: u64,
 }
 
@@ -114,8 +114,8 @@ pub enum StartError {
         /// The cluster id of the seed node.
         cluster: u128,
     },
-    /// A seed node refused to report whether it belongs to a cluster. A cluster may already exist, so this node must
-    /// not create one. The refusal can mean that this node has lost the cluster key together with its disk.
+    /// A seed node refused to say whether it belongs to a cluster. A cluster may already exist, so this node must not
+    /// create one. One possible cause is that this node has lost its disk, and so no longer has the cluster key.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"

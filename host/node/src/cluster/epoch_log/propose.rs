@@ -13,14 +13,15 @@ use tokio::time::{Instant, sleep, timeout};
 /// How long a proposal waits for a leader, and then for the commit.
 const LEADER_WAIT: Duration = Duration::from_secs(6);
 pub(super) const CONFIRM_WAIT: Duration = Duration::from_secs(6);
-/// A leader rejects proposals if no majority of the voters has responded to it for this long.
+/// The leader rejects proposals if it has not heard from a majority of the voters for this long.
 const QUORUM_SILENCE_MAX_MS: u64 = 3_000;
 /// The pause between two attempts to reach a leader.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Why the leader did not commit an entry.
 pub(super) enum WriteError {
-    /// The entry was not appended: this node is not the leader, has no majority, or must first demote a leaving voter.
+    /// The entry was not appended to the Raft log. Either this node is not the leader, or it has no quorum, or the
+    /// entry would remove a node that is still a voter.
     NotNow,
     /// The outcome is unknown: the entry may still be committed.
     Unconfirmed,
@@ -82,8 +83,8 @@ pub(super) fn has_majority(metrics: &RaftMetrics<u64, BasicNode>) -> bool {
     alone || metrics.millis_since_quorum_ack.is_some_and(|silence| silence <= QUORUM_SILENCE_MAX_MS)
 }
 
-/// Whether `entry` removes a member that is still a voter. A removed member stops, which could cost the log its
-/// majority.
+/// Whether `entry` would remove a node that is still a Raft voter. A removed node shuts down, so Raft could lose its
+/// quorum.
 fn leaves_too_early(entry: &Entry, metrics: &RaftMetrics<u64, BasicNode>) -> bool {
     match entry {
         Entry::Signed { entry, .. } => leaves_too_early(entry, metrics),

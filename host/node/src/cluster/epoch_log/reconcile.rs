@@ -1,8 +1,9 @@
-//! The leader's reconciliation loop. It creates the cluster, forms the ring, maintains Raft's learners and voters,
-//! auto-accepts nodes, starts requested changes of the ring or of N, and advances the epoch.
+//! The Raft leader's reconciliation loop. It creates the cluster, builds the first ring, manages Raft's learners and
+//! voters, and accepts new nodes automatically. It also starts requested changes of the ring or the replication factor,
+//! and advances the epoch (the configuration's version).
 //!
-//! Each step compares the current state with the desired one, and makes one change. So a new leader continues where the
-//! old one stopped. Nothing is done twice, because the state machine rejects an outdated entry.
+//! Each iteration compares the current state with the desired state, and makes one change. So a new leader continues
+//! where the old one stopped. No change is made twice, because the state machine rejects outdated entries.
 
 use super::contact::Contact;
 use super::propose::has_majority;
@@ -33,12 +34,14 @@ const ANSWERS_WAIT: Duration = Duration::from_secs(2);
 const VOTER_LAG_MAX: u64 = 64;
 /// How long the leader of a new cluster waits for learners to become voters before it assigns partitions anyway.
 const VOTERS_WAIT: Duration = Duration::from_secs(15);
-/// How long the leader of a new cluster waits for the newest features to be enabled. After this time, the leader
-/// assigns partitions anyway.
+/// How long the leader of a new cluster waits for the cluster to switch to the newest protocol version. After this
+/// time, the leader assigns partitions anyway.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
-/// Membership change requests that are at most this far apart are combined into one change, as each change moves data.
+/// Requests to change the membership that arrive within this time of each other are combined into one ring change. Each
+/// ring change moves data, so fewer changes are cheaper.
 const CHANGE_DEBOUNCE: Duration = Duration::from_millis(500);
-/// The shortest and longest time that a removed node stays a Raft learner, so that it can replicate its own removal.
+/// The shortest and longest time that a removed node stays a Raft learner. The delay lets the node receive the log
+/// entry that removed it.
 const REMOVAL_WAIT_MIN: Duration = Duration::from_secs(2);
 const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -74,11 +77,11 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-/// When this node first observed each of several cluster events. The leader's reconciliation loop measures its waiting
-/// periods from these times.
+/// The times at which this node first saw certain cluster events, such as a new epoch. The leader's timeouts count from
+/// these times.
 struct Observed {
     epoch: (Epoch, Instant),
-    /// The total number of requested membership changes, and when this node saw that total change.
+    /// A counter of the membership changes requested so far, and the time when this node last saw the counter change.
     asked: (u64, Instant),
     /// When this node saw that all expected members had joined a new cluster.
     complete: Option<Instant>,
@@ -116,8 +119,8 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<
         return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
     }
     if state.ring.is_none() {
-        // Wait for all Raft voters before creating the first ring. Once the cluster serves requests, the Raft log must
-        // survive the loss of one node.
+        // Before creating the first ring, wait until Raft has its full set of voters. The cluster serves requests once
+        // the ring exists, and Raft must then survive the loss of one node.
         let complete = seen.complete?;
         if !has_all_voters(core.metrics().membership_config.membership(), state) && complete.elapsed() < VOTERS_WAIT {
             return None;
@@ -244,8 +247,8 @@ fn matched(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&node).copied().flatten().map(|matched| matched.index)
 }
 
-/// The learners that have left the cluster and can be removed: they have replicated their removal, or the wait has
-/// timed out.
+/// Returns the Raft learners that are no longer cluster members, and that Raft can now drop. Such a learner is kept
+/// until it has received the log entry that removed it, or until a timeout.
 fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Observed) -> BTreeSet<u64> {
     let membership = metrics.membership_config.membership();
     let left = |node: &u64| state.removed.contains_key(&NodeId(*node));
@@ -259,7 +262,8 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Obs
     left.into_iter().filter(is_due).collect()
 }
 
-/// Whether Raft already has the voters that the leader would choose if every member were reachable and caught up.
+/// Whether Raft's set of voters is complete: the leader would not change it even if every member were reachable and
+/// caught up.
 fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();

@@ -58,10 +58,10 @@ impl Core {
         }
     }
 
-    /// Decodes a message between members. Rejects a message from another cluster or for another node.
+    /// Decodes a message from another member. Rejects it if it is from another cluster or for another node.
     ///
-    /// A node rejects all such messages until it has joined a cluster. The node may have lost its disk, and with it its
-    /// Raft vote. Accepting the messages could then make the node vote twice in one term.
+    /// A node that has not joined a cluster rejects every message. It may be a former member that lost its disk,
+    /// including the record of its Raft vote. If it accepted Raft messages, it could vote twice in one term.
     fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
         let Envelope { cluster, to, message } = decode("control message", body)?;
         let ours = *self.cluster.borrow();

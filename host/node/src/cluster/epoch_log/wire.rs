@@ -227,16 +227,18 @@ pub(super) async fn request_status(
         .map_err(|error| WireError::Broken { address: address.to_owned(), reason: error.to_string() })
 }
 
-/// An extension of the [`Status`] response that describes the responding process. The first release does not send it.
+/// Extra data about the responding process, appended to a [`Status`] response. Nodes that run the oldest release don't
+/// send it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) release: Release,
-    /// Peer addresses at which the responding node has discovered other members.
+    /// The addresses at which the responding node has reached other members, where these differ from the addresses in
+    /// its Raft log.
     pub(super) others: Vec<String>,
 }
 
-/// Describes the software release that a node runs. It is appended to a [`Join`] request. A request without this
-/// extension counts as feature level 0.
+/// Describes the software release that a node runs. It is appended to a [`Join`] request. If a request lacks it, the
+/// sender is assumed to support only feature level 0, the oldest protocol version.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
     /// The random id that the node's process chose at startup.

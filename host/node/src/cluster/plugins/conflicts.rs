@@ -1,8 +1,8 @@
 //! Samples the latest write conflicts of each keyspace, for the dashboard.
 //!
-//! Sampling reuses shadow mode, which reports conflicts in order to test a second resolver (the shadow). To take a
-//! sample, the active resolver is listed as the shadow for one commit or read. Between samples, conflicts have no extra
-//! cost.
+//! A keyspace normally reports its conflicts only while an operator is testing a second resolver on it, called the
+//! shadow. To take a sample, this module makes the keyspace's own resolver the shadow for one commit or read. Between
+//! samples, conflicts have no extra cost.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -37,10 +37,10 @@ impl Conflicts {
         all
     }
 
-    /// Turns on conflict reporting for each keyspace that is due for a new sample conflict.
+    /// Makes each keyspace report its conflicts if the dashboard needs a new sample from it.
     ///
-    /// A keyspace reports conflicts only while it has a shadow (a second resolver on trial). For a keyspace without a
-    /// running shadow, this function therefore lists the active resolver as the shadow.
+    /// A keyspace reports conflicts only while it has a shadow, which is a second resolver under test. If a keyspace
+    /// has no running shadow, this function sets the keyspace's own active resolver as the shadow.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,

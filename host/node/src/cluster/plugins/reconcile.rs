@@ -1,12 +1,11 @@
-//! The reconciliation task that keeps this node's plugins in line with the epoch log.
+//! The background task that keeps this node's plugins in line with the list of plugins in the Raft log.
 //!
-//! The task fetches, checks and compiles each plugin that the log lists. It then records in the log that this node has
-//! the plugin. The task deletes plugins that the log no longer lists. If a plugin fails too often on this node, the
-//! task proposes a cluster-wide quarantine.
+//! The task downloads, checks and compiles each listed plugin. It then records in the log that this node has the
+//! plugin. The task deletes plugins that are no longer listed. If a plugin fails too often on this node, the task
+//! proposes a cluster-wide quarantine.
 //!
-//! A keyspace may use a plugin that is built into another node's binary and differs from this binary's plugin of the
-//! same name. The task fetches such plugins too. It also preloads this binary's built-in plugins that keyspaces use,
-//! and saves them for other members to download.
+//! The task also loads the built-in plugins that keyspaces use. If this node's binary has the required version, the
+//! task saves a copy for other members to download. Otherwise it downloads that version from another member.
 
 use super::fetch::{Source, fetch, fetch_unsized};
 use super::hex;
@@ -109,8 +108,8 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined plugin, because it is never called. Also, a plugin that was quarantined for
-            // failing the tests after a download would only fail them again.
+            // Don't download a quarantined plugin, because it is never called. Also, each download is followed by
+            // tests, and the plugin may be quarantined precisely because it failed them.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -343,8 +342,8 @@ fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<Strin
     addresses.filter(|address| !address.is_empty()).take(SOURCES_MAX).collect()
 }
 
-/// Prepares the reason for a plugin's quarantine for the Raft log. Replaces control characters other than newlines, and
-/// truncates the text to [`REASON_BYTES_MAX`].
+/// Sanitizes the text that explains why a plugin is quarantined, before the text goes into the Raft log. Replaces
+/// control characters other than newlines, and truncates the text to [`REASON_BYTES_MAX`].
 fn sanitize(reason: &str) -> String {
     let mut clean: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();
     let end = (0..=REASON_BYTES_MAX.min(clean.len())).rev().find(|at| clean.is_char_boundary(*at));

@@ -23,8 +23,9 @@ const CHECK_TIME: Duration = Duration::from_secs(15);
 /// The random test cases for a new plugin run in batches of this size. The cases of a batch share their plugin
 /// instances.
 const CASES_AT_ONCE: u32 = 10;
-/// The limit on concurrent plugin uploads to one node. Each upload holds a whole plugin in memory. Also, two uploads of
-/// one plugin share a file, which a failing upload could delete.
+/// The limit on concurrent plugin uploads to one node. The limit bounds memory, because each upload holds a whole
+/// plugin. It also prevents a race: two uploads of the same plugin use the same file, and a failed upload could delete
+/// that file.
 const UPLOADS_MAX: usize = 1;
 
 /// Why a plugin was rejected. Nothing of the plugin is kept.
@@ -106,8 +107,8 @@ pub struct Progress {
 
 /// Returns the hashes of the built-in plugins in use, each with one keyspace that uses the plugin.
 ///
-/// A keyspace's built-in plugin comes from the binary of the node that configured the keyspace. This node's binary may
-/// contain a different plugin under the same name, so only the hash identifies the plugin.
+/// Different binaries may contain different plugins under the same name, so only the hash identifies a plugin. A
+/// keyspace uses the version from the binary of the node that configured the keyspace.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -195,7 +196,8 @@ impl Plugins {
             .unwrap_or_else(|| LocalStatus::Missing("it was just installed on the cluster".into()))
     }
 
-    /// Whether a plugin must be rebuilt, because its old JavaScript engine rounds 64-bit timestamps.
+    /// Whether a plugin was built with an old JavaScript engine that rounds 64-bit timestamps. Such a plugin must be
+    /// rebuilt.
     #[must_use]
     pub fn rounds_numbers(&self, hash: ResolverHash) -> bool {
         self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
@@ -207,7 +209,8 @@ impl Plugins {
         self.sandbox.runs(hash)
     }
 
-    /// The Merkle root of the files in the plugin directory. Empty if the directory can't be read.
+    /// The Merkle root over the names and contents of the uploaded plugin files. Empty if the plugin directory can't be
+    /// read.
     #[must_use]
     pub fn fingerprint(&self) -> String {
         self.components.fingerprint().unwrap_or_default()
@@ -296,9 +299,9 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Loads the data type plugin of a new keyspace, if the plugin is built into this binary. Members also load the
-    /// plugin in the background. But without this call, the keyspace's first operations would block the writer thread
-    /// while the plugin compiles.
+    /// Preloads the CRDT plugin of a new keyspace, if the plugin is built into this binary. A background task loads the
+    /// plugin too, but may be too late. The keyspace's first operations would then block the writer thread while the
+    /// plugin compiles.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
         if keyspace.role != Role::DataType {
             return;
@@ -469,8 +472,8 @@ fn hash_of(component: &[u8]) -> ResolverHash {
 /// Runs random test cases to check that a plugin lets replicas converge. Stops after `all.cases` cases, or at the time
 /// limit. Returns the number of cases that ran.
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The time limit for testing a plugin also covers minimizing a failing test case. Reporting a long counterexample
-    // is better than minimizing it for many minutes.
+    // The deadline also limits the shrinking of a failing test case. A long counterexample is better than many minutes
+    // of shrinking.
     let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);
@@ -491,8 +494,8 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Disarms this guard, so that dropping the guard does not delete the uploaded plugin. Call this if the cluster's
-    /// Raft log lists the plugin, or may do so soon.
+    /// Keeps the uploaded plugin, which would otherwise be deleted when this guard is dropped. Call this once the
+    /// plugin is registered in the Raft log, or if a pending proposal may still register it.
     pub fn keep(mut self) {
         self.keeps = true;
     }

@@ -57,8 +57,8 @@ impl Shared {
 }
 
 impl Shadows {
-    /// `runner` calls the candidate plugins, which an operator is trying out beside the active plugins. A failure in
-    /// such a call must not count towards the plugin's quarantine.
+    /// `runner` calls the candidate plugins that an operator is testing. It must do so as a dry run: a failed call must
+    /// not cause the plugin to be quarantined.
     #[must_use]
     pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
@@ -70,7 +70,8 @@ impl Shadows {
         }
     }
 
-    /// Calls resolvers without an effect on their statistics or their quarantine.
+    /// Returns a way to call resolvers as a dry run. Such calls don't appear in a resolver's statistics, and their
+    /// failures can't get it quarantined.
     pub(crate) fn dry_runner(&self) -> &dyn Resolve {
         &*self.runner
     }
@@ -93,10 +94,11 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the shadow plugins for one commit or read. A shadow runs on trial beside a keyspace's active plugin.
+    /// Returns the shadow plugin of each keyspace, for one commit or read. A shadow is a candidate plugin that gets the
+    /// same input as the active plugin, but affects no data.
     ///
-    /// The dashboard needs sample conflicts, but a keyspace reports conflicts only while it has a shadow. So when a
-    /// sample is due, the result may list the keyspace's active resolver as the shadow.
+    /// Only a keyspace with a shadow reports its conflicts. So when the dashboard needs a sample conflict, a keyspace
+    /// without a shadow gets its own active resolver as the shadow.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();

@@ -1,4 +1,5 @@
-//! Checks that another version of a data type can read the stored values, before a keyspace switches to it.
+//! Checks that a new version of a CRDT plugin can read a keyspace's stored values, before the keyspace switches to that
+//! version.
 
 use super::registry::Plugins;
 use mks_logic::model::id::{Key, KeyspaceId, PartitionId};

@@ -20,8 +20,8 @@ struct Inner {
     scale: f64,
 }
 
-/// Latency buckets start at 32 us, with two per doubling. Finer buckets add nothing, and coarser ones hide a doubled
-/// median.
+/// The latency buckets start at 32 us, and the bounds double every two buckets. Finer buckets are not needed. With
+/// coarser buckets, the median could double without being noticed.
 const LATENCY_OCTAVES: std::ops::Range<u32> = 5..23;
 const COMMIT_OCTAVES: std::ops::Range<u32> = 0..13;
 

@@ -1,4 +1,5 @@
-//! The fixed sets of label values. Each series exists from the start, so a count of zero is never a missing series.
+//! The possible values of each metric label. The series for all values are created at startup, so `/metrics` shows a
+//! zero instead of omitting a series.
 
 use mks_logic::port::TypeError;
 use mks_logic::protocol::answer::{Answer, Reply};

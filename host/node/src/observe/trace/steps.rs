@@ -1,7 +1,8 @@
-//! Creates tracing spans from the inputs and effects of the node's state machine, which has no tracing code itself.
+//! Creates tracing spans by observing the inputs and effects of the node's state machine, which has no tracing code
+//! itself.
 //!
-//! The effects of one step belong to the span of that step's input. Message tags and job ids link an effect to the
-//! later input that answers it.
+//! An effect, such as sending a message or starting a disk job, is traced under the span of the input that caused it.
+//! The response arrives later as another input, and is matched to the effect's span by message tag or job id.
 
 use super::{Parent, Span, Tracer};
 use mks_logic::model::id::NodeId;
@@ -47,8 +48,8 @@ impl Steps {
         Self { tracer, open: BTreeMap::new(), cause: None }
     }
 
-    /// Traces an input of the node's state machine by starting or ending a span. Call this before the input is handled.
-    /// `parent` is the trace context that came with the input.
+    /// Starts or ends a tracing span when the node receives an input, such as a client request or a peer's response.
+    /// Call this before the input is handled. `parent` is the trace context that came with the input.
     pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
         self.cause = match input {
             Input::Client { ticket, .. } => {
@@ -77,8 +78,8 @@ impl Steps {
             }
             Effect::Send { to, message } => {
                 let (verb, tag) = (verb(message)?, message.tag());
-                // A hedged read is sent from a timer, and timers have no span. So take the parent span from an earlier
-                // message of the same operation.
+                // A hedged read is triggered by a timer, so there is no current span to use as its parent. Reuse the
+                // parent span of an earlier message of the same operation.
                 let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));

@@ -16,7 +16,7 @@ const SHARDS: usize = 256;
 /// A thread-safe cache of record metadata. No lock is held across a disk access.
 #[expect(missing_debug_implementations, reason = "it has a secret")]
 pub struct SharedMetaCache {
-    /// The random secret of the keyed hash that maps each record key to its fingerprint in the cache.
+    /// The cache identifies each record by a keyed hash of the record's key. This is the random secret of that hash.
     secret: [u8; 16],
     shards: Vec<Mutex<Shard>>,
 }

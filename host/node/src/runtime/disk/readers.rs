@@ -15,7 +15,7 @@ const GROUP_READS_MAX: usize = 64;
 /// The number of records that the store failed to read since the start of the process.
 static FAILED_READS: AtomicU64 = AtomicU64::new(0);
 
-/// Whether a job reads a single key. Such reads are short, so a reader takes and reports them in groups.
+/// Whether a job reads a single key. Such reads are short, so a reader thread runs them in batches.
 pub(super) const fn is_point_read(job: &Job) -> bool {
     matches!(job, Job::Read(_))
 }

@@ -11,23 +11,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time budget for all plugin calls in one commit while several keyspaces are writing.
+/// The time that plugins may take in one commit while several keyspaces are receiving writes.
 const SLICE: Duration = Duration::from_millis(2);
-/// The time that plugins may take in one commit while only one keyspace is writing.
+/// The time that plugins may take in one commit while only one keyspace is receiving writes.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
 /// A plugin counts as slow if it runs this long in one commit. Its keyspace's writes then pause, so that other
 /// keyspaces can write.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
-/// After a slow plugin has run, the writes of its keyspace pause. The pause is the plugin's run time multiplied by this
-/// factor.
+/// A keyspace with a slow plugin is throttled: its writes pause after each commit. The pause is the plugin's run time
+/// multiplied by this factor.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A keyspace counts as actively writing for this long after its last write.
+/// A keyspace counts as busy for this long after its last write.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
 /// The initial estimate of a plugin's run time per write. The estimate is deliberately high, so that a keyspace's first
 /// commit contains only one write.
 const COST_INITIAL: Duration = SLICE_ALONE;
-/// An idle keyspace's write queue, and its estimate of plugin time per write, are removed after this time.
+/// After a keyspace has been idle for this long, the scheduler drops its write queue and its timing statistics.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most writes that the scheduler releases for one commit.
 const WRITES_MAX: usize = 512;
@@ -42,13 +42,13 @@ struct KeyspaceQueue {
     last_used: Instant,
 }
 
-/// Decides which writes of keyspaces with slow plugins go into the next commit.
+/// Schedules writes into commits, and throttles the keyspaces whose plugins are slow.
 #[derive(Default)]
 pub(super) struct WriteScheduler {
     queues: BTreeMap<KeyspaceId, KeyspaceQueue>,
-    /// The two distinct keyspaces that wrote most recently, newest first, each with the time of its latest write.
+    /// The last two distinct keyspaces that received a write, newest first, each with the time of its latest write.
     latest: [Option<(KeyspaceId, Instant)>; 2],
-    /// Set when the node is stopping, so that the writes of slow keyspaces are no longer paused.
+    /// Set when the node is stopping. The scheduler then stops throttling keyspaces that have slow plugins.
     pub(super) is_draining: bool,
 }
 
@@ -74,7 +74,7 @@ impl WriteScheduler {
         self.queues.entry(keyspace).or_insert_with(new)
     }
 
-    /// Whether a keyspace other than `keyspace` has written within [`BUSY_WINDOW`].
+    /// Whether any keyspace other than `keyspace` has received a write within the last [`BUSY_WINDOW`].
     fn has_others(&self, now: Instant, keyspace: KeyspaceId) -> bool {
         let others = self.latest.iter().flatten().filter(|(latest, _)| *latest != keyspace);
         others.map(|(_, at)| *at).any(|at| now < at + BUSY_WINDOW)
@@ -107,7 +107,7 @@ impl WriteScheduler {
         self.queues.values().filter(|queue| !queue.waiting.is_empty()).map(|queue| queue.paused_until).min()
     }
 
-    /// The sequence number, in order of arrival, of the oldest queued write.
+    /// The sequence number of the oldest queued write. Writes are numbered in order of arrival.
     pub(super) fn oldest(&self) -> Option<u64> {
         self.queues.values().filter_map(|queue| queue.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
@@ -129,8 +129,8 @@ impl WriteScheduler {
                 continue;
             }
             let queue = self.queue(now, keyspace);
-            // Update the estimate of the plugin's run time per write. The estimate follows a slowdown immediately, but
-            // falls by at most half per commit.
+            // Update the estimate of the plugin's run time per write. A higher measurement replaces the estimate at
+            // once. A lower one reduces the estimate by at most half per commit.
             queue.cost = each.max(queue.cost / 2);
             queue.last_used = now;
             queue.paused_until = if all < SLOW_THRESHOLD { now } else { now + (all * PAUSE_FACTOR).min(PAUSE_MAX) };
@@ -139,7 +139,7 @@ impl WriteScheduler {
     }
 }
 
-/// The time that each plugin has run.
+/// The total run time of each plugin.
 pub(super) type Costs = BTreeMap<ResolverHash, Duration>;
 
 #[cfg(test)]

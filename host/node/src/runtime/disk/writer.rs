@@ -23,10 +23,10 @@ use tokio::time::Instant;
 const GROUP_JOBS_MAX: usize = 512;
 /// No more jobs are added to a group commit once its values reach this total size.
 const GROUP_BYTES_MAX: usize = 8 << 20;
-/// After maintenance jobs have run for this long, the writer thread returns to the writes.
+/// How long the writer thread runs maintenance jobs before it goes back to committing writes.
 const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
-/// Maintenance jobs pause after each run while clients are writing. The pause is the duration of the run multiplied by
-/// this factor.
+/// While clients are writing, the writer thread pauses maintenance after each batch of maintenance jobs. The pause is
+/// the batch's run time multiplied by this factor.
 const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
@@ -50,7 +50,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
                 Ok(received) => waiting.extend(received),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
-                // The node is stopping. Finish the queued jobs without pausing, because the pauses only serve to keep
+                // The node is stopping, so run the remaining jobs without throttling. Throttling only serves to keep
                 // client latency low.
                 Err(RecvTimeoutError::Disconnected) => (scheduler.is_draining, paused_until) = (true, Instant::now()),
             }
@@ -85,11 +85,11 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     }
 }
 
-/// Runs maintenance jobs in arrival order for one time slice. Hundreds of jobs may be queued, and writes must not wait
-/// for all of them. Returns false if the writer thread must stop.
+/// Runs queued maintenance jobs in arrival order, but only for one time slice. Hundreds of jobs may be queued, and
+/// writes must not wait for all of them. Returns false if the writer thread must stop.
 ///
-/// A maintenance job waits until all writes that arrived before it are committed, so that a flush includes those
-/// writes. `oldest` is the arrival number of the oldest uncommitted write.
+/// Writes and jobs are numbered in order of arrival, and `oldest` is the number of the oldest uncommitted write. Jobs
+/// that arrived after that write stay queued. This ensures that a flush job covers all earlier writes.
 fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
     while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -106,8 +106,8 @@ fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, ol
 /// Returns the size of the value that a disk job writes, in bytes. Zero if the job writes no value.
 fn value_bytes(job: &Job) -> usize {
     match job {
-        // The size of a CRDT's new value is not known yet. Use the size of the versions that the coordinator read as an
-        // estimate.
+        // A CRDT operation has not been applied yet, so the size of its result is unknown. Estimate it from the
+        // versions that the coordinator has read.
         Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),

@@ -63,8 +63,8 @@ impl Store for RetryingStore {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            // A storage engine reports its first failed write as `Io`, even if the cause is a full disk. So retry once
-            // after an `Io` error.
+            // Retry once after an `Io` error, because the cause may be a full disk. A storage engine returns `Io` for
+            // the first write that fails on a full disk, and `Full` only for later writes.
             let is_transient = matches!(error, StoreError::Full(_)) || (matches!(error, StoreError::Io(_)) && !failed);
             if !is_transient || !self.waits.load(Ordering::Acquire) {
                 return Err(error);
