@@ -122,7 +122,7 @@ impl Disk {
         self.state.lock().unwrap()
     }
 
-    /// The dependencies of a disk job, with this test disk as the store and the caches.
+    /// Returns the `Ports` that a disk job runs against. This test disk serves as both the store and the caches.
     pub(crate) fn ports<'a>(&'a self, resolve: &'a dyn Resolve) -> Ports<'a> {
         Ports {
             store: self,
@@ -432,9 +432,9 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     }
 }
 
-/// The state of a formed cluster of the nodes 1 to `nodes`. Its test keyspaces have the given N, R and W.
+/// Builds the state of a running cluster of the nodes 1 to `nodes`. Its test keyspaces have the given N, R and W.
 ///
-/// For node `i`, both the boot id (the id of its latest start) and the incarnation (the number of that start) are `i`.
+/// Node `i` has the boot id `i` and the incarnation `i`.
 pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
     let member = |i: u64| Member {
         directory: u128::from(i),

@@ -36,11 +36,11 @@ pub enum Message {
         /// Whether this client write's timestamp is final, because a majority has stored the write. If so, the owner
         /// must merge the write even if the stored record has a later timestamp.
         ordered: bool,
-        /// A hash of the ring, by which the owner detects that the coordinator has a different ring. The hashed ring is
-        /// that of the epoch in `version`.
+        /// A hash of the coordinator's ring for the epoch in `version`. The owner compares it with its own ring, to
+        /// detect a mismatch.
         ///
-        /// The owner checks the hash only for client writes. A repair may carry a version from an epoch whose ring is
-        /// no longer known.
+        /// The owner does this only for client writes. A repair may carry a version from an old epoch, whose ring is no
+        /// longer known.
         ring_digest: RingDigest,
         /// The durability that the owner must reach before it acknowledges.
         durability: Durability,
@@ -66,8 +66,8 @@ pub enum Message {
         version: Version,
         /// The dots of the older versions that the hinted write supersedes.
         superseded: Context,
-        /// A hash of the ring, by which the fallback node detects that the coordinator has a different ring. The hashed
-        /// ring is that of the epoch in `version`.
+        /// A hash of the coordinator's ring for the epoch in `version`. The fallback node compares it with its own
+        /// ring, to detect a mismatch.
         ring_digest: RingDigest,
         /// The durability that the fallback node must reach before it acknowledges.
         durability: Durability,
@@ -102,8 +102,8 @@ pub enum Message {
         request: Request,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: identifies the run of the owner's process that got the first attempt. If the owner has
-        /// restarted since, it must refuse the retry, because its deduplication cache is lost. Zero: skip this check.
+        /// For a retry: the owner's incarnation when it received the first attempt. If the owner has restarted since,
+        /// it has lost its deduplication cache, and must refuse the retry. Zero: skip this check.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
@@ -172,9 +172,9 @@ pub enum WriteOutcome {
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
-    /// The answer to [`Message::Dedup`], which asks whether the owner has applied a retried operation. If so, the
-    /// answer holds the dot of a version that includes the operation, and the owner's record. `None`: the owner has no
-    /// deduplication entry for the operation.
+    /// The answer to [`Message::Dedup`], which asks whether the owner has already applied a retried operation. `Some`
+    /// holds the dot of a version that includes the operation, and the owner's whole record. `None`: the owner does not
+    /// remember applying the operation.
     DedupAnswer(Option<(Dot, Record)>),
     /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
     NotApplied(TypeError),

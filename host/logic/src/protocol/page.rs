@@ -207,8 +207,8 @@ pub struct Page {
     /// The owner's records that the coordinator lacks, or has in a different version. They are sorted in the direction
     /// of the range read.
     pub rows: Vec<Row>,
-    /// The coordinator's records that the owner could not confirm, as indices into [`PageAsk::known`]. The owner's
-    /// record differs, is absent, or comes after the last key that the owner read.
+    /// The coordinator's records for which this owner found no identical copy, as indices into [`PageAsk::known`]. The
+    /// owner's copy differs, is absent, or lies beyond the last key that the owner read.
     pub missing: Vec<u32>,
     /// The position in the key range at which the owner stopped reading this page. `None`: the owner reached the end of
     /// the range.

@@ -68,10 +68,11 @@ impl Request {
         self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
     }
 
-    /// The lowest feature level that a node needs to honour every option of the request.
+    /// The lowest feature level that a node must support to honour every option of the request.
     ///
-    /// An older release ignores unknown fields. So a request is forwarded only to nodes that support this level. The
-    /// function names every field of the request, so the compiler flags any new option that has no level yet.
+    /// A request is forwarded only to nodes with this level, because an older release would silently ignore options
+    /// that it does not know. This function destructures every field, so a new option does not compile until it is
+    /// handled here.
     #[must_use]
     pub fn level(&self) -> u32 {
         let Self {

@@ -1,8 +1,9 @@
 //! Session guarantees: read-your-writes and monotonic reads through any node, at any read quorum.
 //!
-//! The client carries the whole state as a token. The token lists the latest timestamp that the session saw for each of
-//! its last [`KEYS_MAX`] keys. These timestamps don't cover scans, untracked keys, or keyspaces without last write
-//! wins. Such reads query enough owners to overlap every write quorum.
+//! The client carries the session's whole state in a token. For each of the last [`KEYS_MAX`] keys that the client
+//! used, the token holds the latest timestamp that the client saw. These timestamps don't help for scans, for other
+//! keys, or in keyspaces without last write wins. In those cases, a read queries enough owners to overlap every write
+//! quorum.
 
 use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -14,14 +15,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 pub const KEYS_MAX: usize = 16;
 /// The size of one entry of a session token: a key's hash, one bit that marks a write, and a timestamp.
 const ENTRY_BYTES: usize = 12;
-/// The width of a key's hash in a session token. Hashes collide for one read in 4 billion. Such a read uses another
-/// key's timestamp and may time out, but never returns stale data.
+/// The number of bits of a key's hash in a session token. About one read in 4 billion collides with another key in the
+/// token. That read uses the other key's timestamp, so it may time out, but it never returns stale data.
 const HASH_BITS: u32 = 36;
 /// The number of bits that a timestamp takes in a session token. This width suffices until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// A session token stores the timestamp [`Session::evicted`] in 32 bits, by dropping this many low bits. The stored
-/// timestamp has a resolution of two seconds.
+/// The number of low bits that are dropped from the timestamp [`Session::evicted`], so that it fits into 32 bits of a
+/// session token. The remaining resolution is two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -29,7 +30,7 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 pub struct Session {
     /// The latest timestamp that the client saw for each recently used key, the least recently used key first.
     entries: Vec<Entry>,
-    /// An upper bound on the timestamps of written keys that the session has stopped tracking.
+    /// An upper bound on the timestamps of the client's writes to keys that were evicted from the session token.
     evicted: u32,
 }
 
@@ -98,12 +99,13 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // If the keyspace's R is at least the required read quorum, return `None`, which selects R. Unlike a fixed
-        // quorum, R adapts when N changes.
+        // Return `None` if the keyspace's R already suffices. `None` makes the read use R, which is better than a fixed
+        // number because R is adjusted when N changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 
-    /// The session's timestamp for `key`: a read must not return anything older, and a write must be newer.
+    /// Returns the latest timestamp that the client has seen for `key`. Its reads must not return anything older, and
+    /// its writes must be newer.
     #[must_use]
     pub fn timestamp_min(&self, state: &State, key: &Key) -> Hlc {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)

@@ -26,8 +26,8 @@ pub struct Poll {
 /// compatible.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The point in history from which the watcher may have missed changes. If the watcher switches to another owner,
-    /// the new owner must send all later changes.
+    /// How far the watcher has caught up: it may have missed changes after this point. If the watcher switches to
+    /// another owner, that owner must send all changes after this point.
     pub since: Since,
     /// The watcher's position in an owner's list of recently written keys. `None` before the watcher's first request.
     pub source: Option<Source>,
@@ -50,15 +50,15 @@ impl Cursor {
     }
 }
 
-/// The point in history from which a watcher may have missed changes.
+/// How far a watcher has caught up: it may have missed changes after this point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
     /// The watcher needs no history, only the changes that happen after its first poll.
     Now,
     /// The watcher needs the whole history, so the owner must send every existing key.
     Ever,
-    /// The watcher may have missed changes that are newer than this epoch. The epoch is a watermark of tombstone GC:
-    /// every owner has all writes up to that epoch, and accepts no more of them.
+    /// The watcher has all changes up to this epoch, and may have missed later ones. The epoch is a watermark of
+    /// tombstone GC, so every owner has all writes up to that epoch, and accepts no further ones.
     Watermark(Epoch),
 }
 
@@ -79,11 +79,11 @@ pub struct Source {
 pub struct Pass {
     /// The storage key at which the next page starts.
     pub from: Vec<u8>,
-    /// The end (exclusive) of the changes to send, as a position in the owner's list of recently written keys. If
-    /// `None`, the owner finds the changes by scanning its store instead.
+    /// The position in the owner's list of recently written keys up to which (exclusive) changes are sent. `None`: the
+    /// owner does not use that list, and scans its store for changes instead.
     pub upto: Option<u64>,
-    /// The point in history that the watcher reaches with the last page of changes. This point then replaces
-    /// [`Cursor::since`].
+    /// How far the watcher will have caught up once it has received the last page of changed keys. This value then
+    /// replaces [`Cursor::since`].
     pub then: Since,
 }
 

@@ -1,16 +1,16 @@
 //! Merges writes into an owner's records, with group commit. Puts, hints, read repair and anti-entropy all use this
 //! path.
 //!
-//! A group of jobs needs one engine batch, one call per resolver, and one fsync if any job requires it. Only one thread
-//! at a time merges into a store, so merges of one key never overlap. If a record's metadata is cached, the values that
-//! a write replaces are not read.
+//! A group of writes needs one storage engine batch, one call per resolver, and at most one fsync. Only one thread at a
+//! time merges into a store, so merges of one key never overlap. If a record's metadata is cached, a write replaces the
+//! old values without reading them.
 //!
-//! Operations on data types also run here (module `typed`), because the local record contains all earlier operations of
-//! this node. An owner that receives a state from another owner runs no plugin, and keeps concurrent states as
-//! siblings. The next operation joins and replaces them.
+//! CRDT operations also run here (module `typed`), because the local record contains all earlier operations of this
+//! node. When an owner receives a CRDT state from another owner, it runs no plugin, and keeps concurrent states as
+//! siblings. The next CRDT operation joins those siblings into one state.
 //!
-//! Value resolvers (module `valued`) are called once for each conflict. Only they need the stored values to resolve a
-//! conflict.
+//! Some resolvers merge the siblings' values (module `valued`), and are called once for each conflict. All other
+//! resolvers need only the siblings' metadata.
 
 use super::ports::Ports;
 use super::read::{read, refusal};
@@ -41,15 +41,15 @@ mod valued;
 
 /// The maximum number of siblings that client writes may create for one key.
 ///
-/// Siblings accumulate when clients write without a context, or when a resolver fails. Versions from other owners are
-/// exempt. Two owners may exceed the limit together, and must still converge.
+/// Siblings accumulate when clients write without a context, or when a resolver fails. The limit does not apply to
+/// versions that other owners replicate. Two owners must converge even if their combined siblings exceed it.
 pub const SIBLINGS_MAX: usize = 64;
 /// The maximum total size of the siblings that client writes may create for one key. The limit keeps a record small
 /// enough for one message between nodes, even after diverged replicas merge.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// One of a record's versions during a merge: either a stored version or an incoming one. The field `fresh` is `None`
-/// if the version's value has not been read from the store.
+/// One of a record's versions during a merge: either a stored version or an incoming one. `row` holds its metadata.
+/// `fresh` holds the whole version, or `None` if the value has not been read from the store.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
@@ -63,7 +63,7 @@ struct Slot {
     first: usize,
     /// The stored versions before the merge, ordered by dot.
     before: Vec<Row>,
-    /// The time under which the expiry index lists the stored record, or zero.
+    /// The expiry time (Unix seconds) in the stored record's entry in the index of expiring values. Zero: no entry.
     expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
@@ -302,8 +302,8 @@ impl Slot {
             return WriteOutcome::Stored;
         }
         // Reject a client's write if another version of the record has an equal or later timestamp. Check this even if
-        // the written version is already stored: a hint or a late copy may have stored it unchecked. CRDTs skip the
-        // check, because timestamps don't order their states.
+        // the write is already stored, because it may have arrived earlier by a path without this check, such as a
+        // hint. CRDTs skip the check, because timestamps don't order their states.
         let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
@@ -345,9 +345,9 @@ impl Slot {
         }
     }
 
-    /// Inserts a version into the record, keeping the versions sorted by dot. A version with the same dot is
-    /// overwritten if its timestamp is earlier. With `replaces`, any differing version with the same dot counts as
-    /// corrupt, and is overwritten too.
+    /// Inserts a version into the record, keeping the versions sorted by dot. If the record already has a version with
+    /// that dot, the later timestamp wins. If `replaces` is set, an existing version that differs is assumed to be
+    /// corrupt, and is always overwritten.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -378,8 +378,8 @@ impl Slot {
         self.candidates.push(only);
     }
 
-    /// Refuses all writes to this record if the record would have more than [`SIBLINGS_MAX`] siblings. The limit
-    /// applies only if at least one write is from a client.
+    /// Refuses this group commit's writes to the record if they would leave more than [`SIBLINGS_MAX`] siblings. The
+    /// limit applies only if at least one of the writes is from a client.
     fn limit_siblings(&mut self) {
         if self.from_client && self.candidates.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);
@@ -429,7 +429,7 @@ impl Slot {
         meta
     }
 
-    /// Updates the record's entries in the tombstone index and the expiry index, by appending changes to `batch`.
+    /// Appends changes to `batch` that update the record's entries in the indexes of tombstones and of expiring values.
     fn index(&self, key: &[u8], record: &Record, batch: &mut Batch) {
         let entries = PurgeEntries::of(record);
         if entries.expires_s != self.expires_s {
@@ -438,7 +438,8 @@ impl Slot {
         batch.extend(entries.puts(key));
     }
 
-    /// The size of the stored values that the new record deletes. An overwritten value does not count.
+    /// If the new record deletes the key, returns the size of the previously stored values. Returns zero for an
+    /// overwrite.
     fn deleted_bytes(&self, record: &Record) -> u64 {
         if record.is_absent(0) { self.before.iter().map(|row| u64::from(row.size)).sum() } else { 0 }
     }

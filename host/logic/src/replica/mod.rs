@@ -1,6 +1,7 @@
-//! The operations of an owner on its local store: merging writes, reads, hints, anti-entropy, scrub, moves and purges.
+//! The operations of an owner on its local store: merging writes, reads, hints, anti-entropy, scrub, partition moves
+//! and tombstone purges.
 //!
-//! These functions are the bodies of disk jobs. [`crate::protocol::job::Job::run`] calls them on a disk thread.
+//! Each runs as a disk job: [`crate::protocol::job::Job::run`] calls these functions on a disk thread.
 
 mod ports;
 mod read;

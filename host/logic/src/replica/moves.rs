@@ -35,7 +35,7 @@ pub struct Moving {
     pub compared: u8,
     /// The number of owners with which this node must complete anti-entropy to finish the partition move.
     pub needed: u8,
-    /// The number of records that the move has sent or received.
+    /// The number of records that this node has sent or received for the moving partition.
     pub records: u64,
     /// The approximate number of bytes sent and received.
     pub bytes: u64,
@@ -52,16 +52,17 @@ pub enum Way {
     Out,
 }
 
-/// The progress of a move on this node.
+/// The current phase of a partition transfer to or from this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Phase {
-    /// The move is queued, or waits for an unreachable owner.
+    /// The partition transfer is queued, or waits for an unreachable owner.
     Waiting,
     /// This node is comparing the partition with the given owner.
     Comparing(NodeId),
     /// This node is syncing the fetched records to disk.
     Flushing,
-    /// This node has fetched all records of the partition, and waits for the epoch log to confirm the transfer.
+    /// This node has fetched all records of the partition, and waits for the completed transfer to be committed through
+    /// Raft.
     Held,
     /// This node has handed all records of the partition to the owners. It keeps its copy for a while, in case it
     /// regains the partition.
@@ -88,7 +89,7 @@ impl Phase {
     }
 }
 
-/// The reason why a move has stalled. The node retries the move.
+/// The reason why a partition transfer has stalled. The node retries the transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MoveError {
     /// This node has no connection to an owner of the moving partition. That owner may still be up: only gossip
@@ -98,7 +99,7 @@ pub enum MoveError {
     /// The given owner refused anti-entropy for the moving partition, or the connection to that owner broke.
     #[error("the comparison with {0} was refused or interrupted; this node tries again")]
     Failed(NodeId),
-    /// The receiver of the moving partition did not store some records.
+    /// This node or the given node failed to store some records of the moving partition.
     #[error("some records were not taken by {0} or this node: a disk is full or fails, or a clock is wrong")]
     Partial(NodeId),
     /// The other node resolves conflicts with another version of the plugin.
@@ -109,7 +110,7 @@ pub enum MoveError {
     Store,
 }
 
-/// Runs one disk job of a move. A store error becomes [`MoveOutcome::Failed`].
+/// Runs one disk job for a partition that moves between nodes. A store error becomes [`MoveOutcome::Failed`].
 #[must_use]
 pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     let done = match work {
@@ -143,26 +144,27 @@ fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     Ok(MoveOutcome::Surveyed(held.into_iter().collect()))
 }
 
-/// Whether a partition drop deletes the records of `keyspace`. Without the filter `only`, a drop deletes the records of
-/// all keyspaces.
+/// Whether the records of `keyspace` are deleted when this node drops a partition. If `only` is `None`, the records of
+/// all keyspaces are deleted.
 fn is_dropped(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&KeyspaceFilter>) -> bool {
     let Some(KeyspaceFilter { below, keyspaces }) = only else { return true };
     let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
     copies.is_some_and(|copies| copies < *below)
 }
 
-/// The deltas that reset a partition's digests to zero, for the keyspaces that `is_dropped` selects.
+/// Computes the changes that reset a partition's anti-entropy digests to zero. Only keyspaces for which `is_dropped`
+/// returns true are reset.
 fn reset_deltas(ports: Ports<'_>, partition: PartitionId, is_dropped: impl Fn(KeyspaceId) -> bool) -> Vec<Delta> {
     let nothing = BTreeMap::new();
     let of = |bucket: u32| ports.digests.corrections(partition, bucket as u16, &nothing);
     (0..BUCKETS).flat_map(of).filter(|delta| is_dropped(delta.keyspace)).collect()
 }
 
-/// Runs one step of a partition drop: deletes a batch of records after the key `after`. The same batch updates the
-/// digests. When no records remain, deletes the partition's entries in the tombstone index.
+/// Deletes the next batch of a dropped partition's records, starting after the key `after`. The same batch updates the
+/// anti-entropy digests. When no records remain, also deletes the partition's entries in the index of tombstones.
 ///
-/// Only the last batch is synced, because other nodes rely only on a complete drop. That fsync also makes the earlier
-/// batches durable.
+/// Only the last batch is fsynced, because other nodes rely only on the completed deletion. That fsync also makes the
+/// earlier batches durable.
 fn drop_part(
     ports: Ports<'_>,
     partition: PartitionId,
@@ -192,7 +194,8 @@ fn drop_part(
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     if only.is_none() {
-        // Delete tombstone GC's progress marker first, so that a partly dropped partition does not count as purged.
+        // Delete the marker of tombstone GC's progress with the first batch. Otherwise GC would treat a partly deleted
+        // partition as already purged.
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
@@ -200,7 +203,8 @@ fn drop_part(
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
-    // A damaged record can't be subtracted from the partition's digests, so reset the digests to zero.
+    // Deleting a record normally subtracts its hash from the partition's digests. That is impossible for a corrupt
+    // record, so reset the digests to zero now that the records are deleted.
     let left = reset_deltas(ports, partition, |keyspace| is_dropped(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;
@@ -224,8 +228,8 @@ fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, 
         })?;
     }
     let more = batch.len() >= DROP_RECORDS_MAX;
-    // No fsync is needed. If a power cut brings a tombstone index entry back, the purge checks the record and finds the
-    // entry obsolete.
+    // No fsync is needed. A power cut may undo the deletion of an index entry. Tombstone GC then finds no matching
+    // record, and treats the entry as obsolete.
     ports.store.apply(batch, Durability::Os)?;
     Ok(more)
 }
@@ -241,8 +245,8 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // Tell the dot allocator not to continue from the dot counters in stored records. Another owner may later send back
-    // an old copy of a deleted record. Counting on from that copy could reuse a dot.
+    // The dot allocator normally increments the highest dot counter in a key's record. That is unsafe after deleting
+    // records: another owner may send back an outdated copy, and incrementing its counter could reuse a dot.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);

@@ -1,11 +1,11 @@
-//! Runs the disk jobs of tombstone GC: checks for pending hints, and purges the tombstones and expired values that a GC
-//! watermark covers.
+//! Runs the disk jobs of tombstone GC. These jobs check for pending hints, and purge the tombstones and expired values
+//! that are below a GC watermark.
 //!
 //! [`crate::node`] decides what to purge and when. `docs/design/tombstones.md` explains why deleted data can't return.
 //!
-//! A purge follows the tombstone index and the expiry index in small batches, without an fsync. Each partition stores a
-//! *purge mark* with its progress. If a power cut brings records back, it also reverts the mark, so the purge runs
-//! again. A partition without a mark is scanned completely.
+//! A purge finds its records through indexes of tombstones and of expiring values. It deletes them in small batches,
+//! without an fsync. Each partition stores its purge progress in a *purge mark*. If a power cut undoes deletions, it
+//! also reverts the mark, so the purge runs again. A partition without a mark is scanned completely.
 
 mod probe;
 mod rules;
@@ -179,8 +179,8 @@ impl Part<'_> {
         Ok(last.filter(|_| more))
     }
 
-    /// Scans all records of the partition. Purges those that are old enough, and indexes those that a later purge must
-    /// revisit. Returns the key after which the next job resumes.
+    /// Scans the next batch of the partition's records. Purges those that are old enough, and adds index entries for
+    /// those that can be purged later. Returns the key after which the next job resumes.
     fn purge_by_scan(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
@@ -199,16 +199,16 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
-    /// Adds the deletion of a record to the batch, if the keyspace's purge rule allows the deletion.
+    /// Adds the deletion of a record to the batch, if the keyspace's purge rule allows it.
     ///
-    /// Returns the index entries that must remain, so that a later purge finds a record that was kept. Returns `None`
-    /// if the record is damaged.
+    /// If the record can only be purged later, returns the index entries by which a later purge will find it. Returns
+    /// `None` if the record is damaged, or if its keyspace has no anti-entropy digests yet.
     fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Option<PurgeEntries> {
         let keyspace = Key::from_engine_key(engine_key).map(|key| key.keyspace);
         let Some((keyspace, rule)) = keyspace.and_then(|id| Some((id, *self.purge.rules.get(&id)?))) else {
             return Some(PurgeEntries::default());
         };
-        // Skip the record if the anti-entropy digests don't track its keyspace yet. A purge could not update them.
+        // Skip the record if its keyspace has no anti-entropy digests yet, because a purge must update those digests.
         self.ports.digests.copies(keyspace)?;
         let record = Record::decode(value).ok()?;
         let entries = PurgeEntries::of(&record);

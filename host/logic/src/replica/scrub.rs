@@ -1,18 +1,20 @@
-//! Scrub: detects silent corruption by comparing the stored records with their digests.
+//! Scrub: detects silent corruption by comparing the stored records with the anti-entropy digests of their hash
+//! buckets.
 //!
-//! A *scan* recomputes the digests bucket by bucket, concurrently with writes. A write between reading and comparing
-//! causes a false alarm, so a scan only reports suspects. A *check* then confirms each suspect bucket. It runs on the
-//! writer thread between two group commits, so the records can't change.
+//! A *scan* recomputes the digest of each bucket while writes continue. A concurrent write can cause a false mismatch,
+//! so a scan only reports suspect buckets. A *check* then verifies each suspect bucket. The check runs on the writer
+//! thread between two group commits, so the records can't change.
 //!
-//! A check resets the digests to match the records. If a record was lost or altered, the digests then differ from those
-//! of the other owners, and anti-entropy repairs the record.
+//! The check also resets the digests to match the records. If a record was lost or altered, the digests then differ
+//! from those of the other owners, and anti-entropy repairs the record.
 //!
-//! A record that fails its checksum counts in no digest, and reads and writes of its key are refused. It stays in
-//! place: otherwise this owner would report the key as absent, and a read quorum might accept that.
+//! A record that fails its checksum is left out of the digests, and reads and writes of its key are refused. The record
+//! is not deleted: this owner would then report the key as absent, and a read quorum might accept that answer.
 //!
-//! After all other owners have sent their copies, a *restore* replaces the record, and keeps the damaged bytes under
-//! [`QUARANTINE`]. A write that this owner acknowledged may still be in flight to the other owners. So the record is
-//! marked *unsure* until it has been compared with them. The mark survives a restart.
+//! A *restore* replaces the damaged record once all other owners have sent their copies. It keeps the damaged bytes
+//! under [`QUARANTINE`]. The copies may lack a write that this owner acknowledged, if that write is still in flight. So
+//! the restored record is marked *unsure* until it has been compared with the other owners again. The mark survives a
+//! restart.
 
 #[cfg(test)]
 mod tests;
@@ -86,8 +88,8 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// Returns the store change that deletes a dropped partition's *unsure* markers. Such a marker means that scrub has
-/// restored a record, but has not yet compared it with the other owners.
+/// Returns the store change that deletes scrub's markers for a dropped partition. Each marker names a record that scrub
+/// has restored, but has not yet compared with the other owners' copies.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }
@@ -112,7 +114,8 @@ enum Seen {
     Versions(KeyspaceId, Vec<crate::index::metadata::Row>),
     /// The record is malformed or fails its checksum.
     Damaged,
-    /// The record has a later release's format, or an unrecognized key. Scrub does not count the record as damaged.
+    /// The record was written in a newer release's format, or its key can't be parsed. Scrub does not count the record
+    /// as damaged.
     Unknown,
 }
 

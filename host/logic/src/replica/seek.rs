@@ -20,10 +20,10 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Returns the storage key at which the next wanted keyspace may have records, so that a scan can seek there.
+/// Returns the storage key to which a scan should seek, to skip the records of unwanted keyspaces.
 ///
-/// `prefix` holds the partition, bucket and keyspace at which the scan stands. The callback `first(id)` returns the
-/// lowest wanted keyspace id that is at least `id`.
+/// `prefix` encodes the scan's current partition, hash bucket and keyspace. The callback `first(id)` returns the lowest
+/// wanted keyspace id that is at least `id`.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));

@@ -1,14 +1,14 @@
-//! Compares a shadow plugin, the *candidate*, with a keyspace's active resolver on real conflicts. The results never
-//! affect data.
+//! Tests a *candidate* (or shadow) plugin on a keyspace's real conflicts, and compares its results with those of the
+//! active resolver. The candidate's results never affect data.
 //!
-//! A resolved conflict becomes a [`Trial`] after its commit, or after its read is answered. A background thread runs
-//! the candidate ([`Trial::run`]), and records the differences in a [`TrialLog`]. Dropped trials and failures of the
-//! candidate are counted separately, not as differences.
+//! A conflict is recorded as a [`Trial`] after the write has committed, or after the read is answered. A background
+//! thread runs the candidate on it ([`Trial::run`]), and records any difference in a [`TrialLog`]. Skipped conflicts
+//! and failures of the candidate are counted separately, not as differences.
 //!
-//! Each owner runs trials for its own conflicts, so N owners count one write N times.
+//! Each owner tests the conflicts that it resolves itself, so one write is counted on each of its N owners.
 //!
-//! Data types can have a shadow too (module `typed`). The candidate repeats the operations and queries of the active
-//! version, and must return the same answers.
+//! A data type plugin can be tested too (module `typed`). The candidate repeats the operations and queries that the
+//! active plugin ran, and must return the same answers.
 
 use crate::cluster::{Shadow, Shadows};
 use crate::model::id::{Dot, Key, KeyspaceId};
@@ -26,12 +26,13 @@ mod typed;
 pub const SAMPLES_MAX: usize = 16;
 /// The maximum number of example conflicts that are kept for all keyspaces together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
-/// The maximum number of versions that are shown for one example conflict in the report of a resolver trial.
+/// The maximum number of versions that the test report of a candidate resolver shows for one example conflict.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
-/// The report of a resolver trial truncates each merged value to this many bytes.
+/// The test report of a candidate resolver truncates each merged value to this many bytes.
 pub const SAMPLE_BYTES_MAX: usize = 64;
 
-/// Resolved conflicts of one keyspace, which its shadow plugin (a plugin on trial) should resolve for comparison.
+/// Conflicts that a keyspace's active plugin has resolved. A candidate plugin resolves them again, so that the results
+/// can be compared.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trial {
     pub keyspace: KeyspaceId,
@@ -53,7 +54,7 @@ enum Resolved {
 /// The result of testing a candidate plugin against the active plugin, on the conflicts of one [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// The number of conflicts that the shadow plugin received.
+    /// The number of conflicts that the candidate plugin under test received.
     pub conflicts: u64,
     /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
     pub differs: u64,
@@ -63,7 +64,8 @@ pub struct Findings {
     pub failure: Option<ResolveError>,
 }
 
-/// An example of a conflict that the active resolver and the shadow resolver on trial resolve differently.
+/// An example of a conflict that the keyspace's active resolver and a candidate resolver under test resolve
+/// differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub key: Key,
@@ -74,7 +76,7 @@ pub struct Sample {
     pub versions_all: usize,
     /// The merged value, if the active resolver produced one.
     pub active: Option<SampleValue>,
-    /// The merged value, if the shadow resolver produced one.
+    /// The merged value, if the candidate resolver under test produced one.
     pub candidate: Option<SampleValue>,
     /// The time when this conflict was recorded, in milliseconds since 1970.
     pub at_ms: u64,
@@ -93,7 +95,7 @@ pub struct SampleVersion {
     pub digest: u64,
     /// Whether the active resolver keeps this version.
     pub active: bool,
-    /// Whether the shadow resolver would keep this version.
+    /// Whether the candidate resolver under test would keep this version.
     pub candidate: bool,
 }
 
@@ -106,8 +108,8 @@ pub struct SampleValue {
     pub head: Bytes,
 }
 
-/// Returns the keyspace's shadow plugin, which is on trial against the plugin `active`. Returns `None` if there is no
-/// trial, the trial is paused, or the trial is against another plugin.
+/// Returns the candidate plugin that the keyspace is testing against the plugin `active`. Returns `None` if there is no
+/// such test, or if the test is paused.
 fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
@@ -127,8 +129,8 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Saves a conflict that the active resolver decided from metadata alone. The keyspace's plugin on trial later
-    /// repeats the decision. Does nothing if no plugin is on trial.
+    /// Records how the keyspace's active resolver decided a conflict from metadata alone. A candidate resolver later
+    /// decides the same conflict, as a test. Does nothing if the keyspace is not testing a candidate.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -147,14 +149,14 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Saves a conflict that the active resolver decided from the siblings' values. The keyspace's plugin on trial
-    /// later repeats the decision. Does nothing if no plugin is on trial.
+    /// Records how the keyspace's active resolver merged the values of some siblings. A candidate resolver later merges
+    /// the same siblings, as a test. Does nothing if the keyspace is not testing a candidate.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Saves an operation that the active data type plugin applied. The keyspace's plugin on trial later repeats the
-    /// operation. Does nothing if no plugin is on trial.
+    /// Records a CRDT operation that the keyspace's active data type plugin applied. A candidate plugin later repeats
+    /// the operation, as a test. Does nothing if the keyspace is not testing a candidate.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -207,8 +209,8 @@ impl Trial {
         }
     }
 
-    /// Returns this trial's last conflict, with the active resolver's verdict. Returns `None` if the trial tests a data
-    /// type instead of a resolver.
+    /// Returns the last of the conflicts recorded for testing a candidate resolver, with the active resolver's verdict.
+    /// Returns `None` if the candidate is a data type plugin instead of a resolver.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {
@@ -296,8 +298,8 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 }
 
 impl Sample {
-    /// Builds an example of a conflict for the report of a resolver trial. The callback `kept(i)` returns two flags:
-    /// whether the active resolver keeps version `i`, and whether the shadow resolver does.
+    /// Builds an example conflict for the test report of a candidate resolver. The callback `kept(i)` returns two
+    /// flags: whether the active resolver keeps version `i`, and whether the candidate does.
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
@@ -353,7 +355,7 @@ pub struct TrialReport {
     /// The keyspace's active plugin, and the candidate plugin that is tested against it.
     pub shadow: Shadow,
     pub stats: TrialStats,
-    /// The shadow plugin's most recent error.
+    /// The most recent error of the candidate plugin under test.
     pub failure: Option<String>,
     /// Conflicts that the candidate plugin resolved differently from the active plugin, oldest first.
     pub samples: VecDeque<Sample>,
@@ -362,11 +364,11 @@ pub struct TrialReport {
 /// The statistics of testing a candidate plugin on a keyspace's conflicts: the number of conflicts with each outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrialStats {
-    /// The number of conflicts that the shadow plugin received.
+    /// The number of conflicts that the candidate plugin under test received.
     pub conflicts: u64,
     /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// The number of conflicts on which the shadow plugin failed.
+    /// The number of conflicts on which the candidate plugin under test failed.
     pub failures: u64,
     /// The number of conflicts on which the candidate plugin was not tested. Either the queue of conflicts was full,
     /// the candidate had just failed, or this node lacks the candidate.
@@ -390,8 +392,8 @@ impl TrialLog {
         }
     }
 
-    /// Adds the results of a plugin on trial to the keyspace's report. Ignores the results if the trial has changed or
-    /// ended.
+    /// Adds a candidate plugin's test results to the keyspace's report. Ignores the results if the keyspace has since
+    /// changed or ended that test.
     pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
         let Some(report) = self.report(trial) else { return };
         report.stats.conflicts += findings.conflicts;

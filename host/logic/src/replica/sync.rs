@@ -60,7 +60,7 @@ pub enum End {
     /// The two owners had differences, and all that were found are repaired.
     Repaired,
     /// The anti-entropy session ended, but some transferred records were not stored. Either the new owner of a moving
-    /// partition refused some records, or the local disk repeatedly refused all records.
+    /// partition failed to store some records, or this node's disk repeatedly rejected every write.
     Partial,
     /// The anti-entropy session reached its limit on requests. The next session repairs the remaining differences.
     StepLimit,
@@ -109,7 +109,8 @@ pub struct Session {
     steps_max: u32,
     /// This node's bucket digests. The session keeps them while it waits for the peer to compare the root digests.
     local_digests: BucketDigests,
-    /// Buckets that differ and have records on both owners. They are compared by sketches (digests of key slices).
+    /// The hash buckets that differ and have records on both owners. Anti-entropy splits each into slices, and compares
+    /// the slices' digests.
     plan: VecDeque<u16>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
@@ -118,15 +119,15 @@ pub struct Session {
     /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
     /// sent all records that the peer lacks in that bucket.
     lists: Vec<List>,
-    /// The storage key up to which this node has sent the records that the peer lacks. `None` until this node has
-    /// compared the peer's fingerprints with the local records.
+    /// This node sends the records that the peer lacks in key order, and has got as far as this storage key. `None`
+    /// until this node has compared the peer's fingerprints with its own records.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
     /// The storage key up to which the peer has delivered the records that this node requested.
     received_upto: Bytes,
-    /// Whether the peer has omitted merged records from an answer because of the message size limit. A merged record is
-    /// the peer's result of merging a record from this node with its own copy.
+    /// Whether the peer has truncated an answer at the message size limit. The omitted records are the results of
+    /// merging this node's records into the peer's copies.
     truncated: bool,
     /// How many times anti-entropy has queued each hash bucket again. A bucket is queued again if a record changes on
     /// the peer before this node has fetched the record.
@@ -136,9 +137,9 @@ pub struct Session {
     stats: SessionStats,
     /// Whether this session only sends records, and merges none from the peer.
     push_only: bool,
-    /// The number of versions that the peer did not store.
+    /// The number of versions from this node that the peer failed to store.
     missed: usize,
-    /// The number of versions that the local disk did not store.
+    /// The number of versions from the peer that this node failed to write to its disk.
     refused: usize,
     /// The number of versions in the peer's last answer.
     offered: usize,
@@ -152,8 +153,8 @@ enum Way {
     Pull,
 }
 
-/// The hash buckets whose records are all transferred, without comparing single records. This node first sends the
-/// buckets in `push`, and then fetches the buckets in `pull`.
+/// The hash buckets that anti-entropy transfers in full, without comparing individual records. This node first sends
+/// the buckets in `push`, and then fetches the buckets in `pull`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
     /// Buckets to send, in ascending order.
@@ -189,8 +190,8 @@ const PAGE_BUCKETS: usize = 64;
 /// The approximate maximum number of records that one anti-entropy request asks for. More records would not fit into
 /// the peer's answer.
 const WANTS_MAX: usize = 4_096;
-/// The maximum number of comparisons of a hash bucket whose records keep changing. After that, this node fetches all
-/// records of the bucket.
+/// How many times anti-entropy compares a hash bucket whose records keep changing on the peer. After that, this node
+/// stops comparing and fetches the whole bucket.
 const ATTEMPTS_MAX: u8 = 4;
 /// The maximum number of failed merges in a row before an anti-entropy session gives up. A merge fails if the local
 /// disk refuses every record in the peer's answer.
@@ -260,8 +261,8 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // A fetch of a moving partition is incomplete only if the local disk refused records. Refusals by the
-            // previous owners are tolerated, because their disks may stay full until the move completes.
+            // A partition move is incomplete only if the new owner failed to store records. Failed writes on a previous
+            // owner are tolerated, because its disk may stay full until the move completes.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
@@ -388,12 +389,11 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
-    /// Plans which records to hand over to the peer. `lists` holds the fingerprints of the peer's records, one list per
-    /// hash bucket.
+    /// Plans which records to hand over to the peer. `lists` holds the fingerprints of the records that the peer
+    /// already has, one list per hash bucket.
     ///
-    /// The peer truncates a list that does not fit into its answer. A truncated first list can never fit, so this node
-    /// sends all records of that bucket. This node requests any other truncated list again, until the list arrives
-    /// complete or comes first in an answer.
+    /// The peer truncates lists to fit its answer into one message. If the first list is truncated, it is too long for
+    /// any message, so this node sends that whole bucket. Any other truncated list is requested again.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -404,8 +404,8 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Notes that this node has sent its records up to the storage key `next`. Discards the peer's fingerprints for
-    /// each hash bucket that is completely sent.
+    /// Advances anti-entropy past the records that this node has sent, up to the storage key `next`. Once a hash bucket
+    /// is completely sent, the peer's list of record fingerprints for that bucket is discarded.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -429,8 +429,9 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the received `records` from `wants`, the per-bucket lists of records that this node lacks. The last
-    /// request covered the first `asked` lists. The peer's answer ends at the storage key `next`.
+    /// Removes the received `records` from `wants`, which lists the records that this node still lacks, one list per
+    /// hash bucket. The last request asked for the first `asked` of these lists. The peer answered up to the storage
+    /// key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -444,9 +445,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // The peer skips a requested record that has changed since the peer sent its fingerprint. Compare the buckets
-        // of skipped records again if the partition is moving, because a move needs every record. Also compare those
-        // buckets again if the peer has truncated an answer.
+        // The peer does not send a requested record if the record has changed since the comparison. Normally the next
+        // session picks it up. In two cases, compare the record's bucket again in this session: if the partition is
+        // moving, since a move needs every record, and if the peer has truncated an answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -480,8 +481,8 @@ impl Session {
         SyncAction::Merge(records)
     }
 
-    /// Continues the session after [`SyncAction::Merge`]. `missed` is the number of versions that were not stored; the
-    /// next session finds them again.
+    /// Continues the session after [`SyncAction::Merge`]. `missed` is the number of received versions that this node
+    /// failed to store. The next session repairs them.
     pub fn merged(&mut self, missed: usize) -> SyncAction {
         self.refused += missed;
         self.failed_merges = if missed < self.offered { 0 } else { self.failed_merges + u32::from(missed > 0) };

@@ -1,5 +1,5 @@
-//! Runs the gRPC and HTTP servers for clients. They start before the store and the epoch log. So a starting node
-//! answers health checks and `mks status`, and rejects requests for data immediately.
+//! Runs the gRPC and HTTP servers for clients. They start before the store and the cluster's Raft log are open. So a
+//! node that is still starting answers health checks and `mks status`, and immediately rejects requests for data.
 
 use super::{CALLS_MAX, OPERATORS_MAX};
 use crate::api::{grpc, http};
@@ -30,8 +30,8 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Forwards the API servers' calls to the epoch log, which starts after the servers. Until the log has started, this
-/// proxy reports that there is no cluster, no leader and no voters.
+/// A proxy for the cluster's Raft log, which starts later than the API servers that call it. Until the log has started,
+/// the proxy reports that there is no cluster, no leader and no voters.
 #[derive(Default)]
 struct LateLog(OnceLock<Arc<dyn EpochLog>>);
 
@@ -132,7 +132,7 @@ impl Front {
         (Self { handle, log, surfaces, stop }, CallQueues { calls: call_queue, operators: operator_queue })
     }
 
-    /// Connects the gRPC and HTTP servers to the epoch log, once the log has started.
+    /// Connects the gRPC and HTTP servers to the cluster's Raft log, once that log has started.
     pub(super) fn attach_log(&self, log: Arc<dyn EpochLog>) {
         self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());

@@ -96,8 +96,8 @@ pub struct HintCount {
     pub count: u64,
     /// The total size of the hints' keys and values.
     pub bytes: u64,
-    /// No pending hint has an earlier timestamp than this. Delivering only some of the hints does not update this
-    /// bound.
+    /// A lower bound on the timestamps of the pending hints. The bound is not raised when only some of the hints are
+    /// delivered.
     pub oldest: Hlc,
     /// The number of hints that counted towards a sloppy quorum.
     pub counted: u64,

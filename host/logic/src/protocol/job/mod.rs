@@ -53,7 +53,7 @@ pub enum Job {
 /// overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
-    /// The job joins the writer thread's next group commit. Hint jobs keep their order.
+    /// The job joins the writer thread's next group commit. Jobs on hints run in the order in which they were queued.
     Commit,
     /// The job runs on the writer thread, between two group commits. All writes and hint jobs that were queued earlier
     /// finish first.
@@ -131,7 +131,8 @@ impl Job {
         }
     }
 
-    /// Turns a finished disk job and its outcome into the node's input, which also lists the changed or corrupt keys.
+    /// Builds the completion event that the node's state machine receives for this disk job. Besides `outcome`, the
+    /// event lists the keys that the job changed or found corrupt.
     #[must_use]
     pub fn done(self, outcome: Outcome) -> Done {
         let job = self.id();

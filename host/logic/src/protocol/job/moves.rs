@@ -32,10 +32,10 @@ pub enum MoveWork {
     },
     /// Remove this node's records of dropped keyspaces, in bounded steps.
     Sweep {
-        /// The next keyspace id to be assigned. Every lower id that this node does not know belongs to a dropped
-        /// keyspace.
+        /// The id that the next new keyspace will get. If a keyspace has a lower id and this node does not know it, it
+        /// was dropped.
         next: KeyspaceId,
-        /// The position at which the deletion of dropped keyspaces resumes. Empty: start at the beginning.
+        /// The storage key at which to resume deleting the records of dropped keyspaces. Empty: start at the beginning.
         from: Bytes,
     },
 }
@@ -47,8 +47,8 @@ pub struct KeyspaceFilter {
     /// Remove a keyspace's records only if its replication factor is below this value. This protects a keyspace whose
     /// factor was raised after the removal was planned.
     pub below: u8,
-    /// The keyspaces whose records may be deleted, because their owners are known to have copies. An unlisted keyspace
-    /// is spared: if its N was just lowered, this node may still have the only copy.
+    /// The keyspaces whose records this node may delete, because the current owners are known to have copies. Other
+    /// keyspaces are kept: if a keyspace's replication factor was just lowered, this node may still have the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
@@ -56,8 +56,8 @@ pub struct KeyspaceFilter {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     Flushed,
-    /// The partitions of which this node stores records. A partition is listed once for each replication factor among
-    /// the keyspaces of those records.
+    /// The partitions for which this node stores records, as pairs of a partition and a replication factor. A partition
+    /// appears several times if it holds records of keyspaces with different replication factors.
     Surveyed(Vec<(PartitionId, u8)>),
     Space(FreeSpace),
     /// One step of removing a partition's records has ended.

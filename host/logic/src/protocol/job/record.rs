@@ -33,10 +33,11 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// The dots of sibling versions that must already be stored, or else the write is not applied.
+    /// The write is applied only if the versions with these dots are already stored.
     ///
-    /// The write's causal context deletes old versions. That is safe only once all siblings that replace the old
-    /// versions are stored. Empty if the written version alone replaces the old versions.
+    /// These versions are siblings of the written one, and together they replace the old versions that the write's
+    /// causal context deletes. Deleting the old versions is safe only once all of these siblings are stored. Empty if
+    /// the written version alone replaces the old versions.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -52,8 +53,8 @@ impl WriteJob {
     }
 }
 
-/// A CRDT operation. The writer thread applies it, so that the starting state includes all earlier operations of this
-/// node.
+/// A CRDT operation to apply to a record. It runs on the single writer thread, so it sees the results of all operations
+/// that this node applied earlier.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Apply {
     /// The versions that the coordinator read from a quorum before this operation. The new version supersedes
@@ -66,8 +67,8 @@ pub struct Apply {
     pub wall_ms: u64,
     /// Neither the request nor the keyspace sets a lifetime, so an existing value keeps its expiry.
     pub keeps_expiry: bool,
-    /// Whether a new CRDT value records its creation time, which deletes need ([`crate::model::lineage`]). Set once all
-    /// members can read that format.
+    /// Whether to store the creation time in a new CRDT value. A delete uses that time to decide which values it
+    /// removes ([`crate::model::lineage`]). True once all members can read values that include the time.
     pub with_lineage: bool,
 }
 
@@ -96,7 +97,8 @@ pub enum ApplyAction {
 }
 
 impl ApplyAction {
-    /// The bytes that distinguish this write from other writes with the same request id and key.
+    /// The payload of this CRDT write. Deduplication uses it to tell apart writes that have the same request id and
+    /// key.
     #[must_use]
     pub fn input(&self) -> Bytes {
         match self {

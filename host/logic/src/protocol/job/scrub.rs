@@ -16,8 +16,8 @@ pub struct ScrubJob {
 /// The kinds of disk work in a scrub.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ScrubWork {
-    /// Compare a bounded number of a partition's records with the stored digests. Writes continue during the scan, so a
-    /// mismatch only makes a bucket suspect.
+    /// Compare a bounded number of a partition's records with the stored digests. A concurrent write can cause a false
+    /// mismatch, so a `Check` must confirm each mismatch.
     Scan {
         partition: PartitionId,
         /// The hash bucket of the partition at which the scan starts.
@@ -41,7 +41,8 @@ pub enum ScrubWork {
 pub enum ScrubOutcome {
     Scanned(Scanned),
     Checked(Checked),
-    /// The record was replaced with the other owners' copy. The node serves it after anti-entropy has verified it.
+    /// The corrupt record was replaced with the other owners' copy. The node serves the key again once anti-entropy has
+    /// compared the new record with those owners.
     Restored,
     Trusted,
     /// The engine can't read a hash bucket of the partition, because one of the engine's files is corrupt.

@@ -263,7 +263,7 @@ fn the_total_size_of_siblings_is_bounded() {
     );
 }
 
-/// Two owners may exceed the sibling limit together, and must still converge.
+/// The sibling limit must not stop two owners from converging, even if their combined siblings exceed it.
 #[test]
 fn siblings_from_other_owners_may_exceed_the_limit() {
     let disk = Disk::default();

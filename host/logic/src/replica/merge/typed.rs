@@ -22,13 +22,13 @@ use bytes::Bytes;
 struct Base {
     /// The key's CRDT states that are neither deleted nor expired.
     states: Vec<Bytes>,
-    /// The value's creation time, and the time before which older values count as deleted. An updated CRDT state
-    /// inherits both times.
+    /// Two timestamps that the updated CRDT state inherits. One is the value's creation time. The other is the delete
+    /// cutoff: states created before it count as deleted.
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// The timestamp that a delete of this value stores. All values created before that timestamp count as deleted,
-    /// even if a concurrent operation has updated them.
+    /// The cutoff time to store if this write deletes the CRDT value. Every state that was created before the cutoff
+    /// counts as deleted, even if a concurrent operation has updated that state.
     cutoff_all: Hlc,
 }
 
@@ -68,10 +68,11 @@ impl Content {
 }
 
 impl Slot {
-    /// Joins the local CRDT states with those that the coordinator read, and applies the write to the result. One new
-    /// version supersedes all of these states. If the plugin fails, the record is unchanged.
+    /// Applies a write to a CRDT. First joins the local states with the states that the coordinator read from a quorum.
+    /// The result is one new version, which supersedes all of these states. If the plugin fails, the record is
+    /// unchanged.
     ///
-    /// If this replica has already stored the write, the joined state is written without applying the write again.
+    /// If the write is a retry that this replica has already applied, only the joined state is written.
     pub(super) fn apply(
         &mut self,
         i: usize,
@@ -85,8 +86,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // After an earlier error, such as a failed read, all writes to this record are refused. The outcome
-            // `Stored` is only a placeholder, which the function `merge_group` replaces with the refusal.
+            // An earlier error, such as a failed read, makes all writes to this record fail. Return `Stored` only as a
+            // placeholder: `merge_group` later replaces it with the error.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -121,7 +122,8 @@ impl Slot {
             }
             (action @ ApplyAction::Rewrite(_), _) | (action, None) => action,
             (_, Some(known)) if superseded.covers(known.dot) => &ApplyAction::Rewrite(known.dot),
-            // This replica stored the write earlier, but the record that contained it was dropped, purged or lost.
+            // This replica remembers applying the write, but the record no longer includes it: the record was dropped,
+            // purged or lost.
             (_, Some(_)) => return WriteOutcome::Refused(Refused::Store),
         };
         let content = self.content((job, apply, action), base, dot, ports, collector);
@@ -174,7 +176,8 @@ impl Slot {
                 })?;
                 Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
             }
-            // This write is a retry, and the value was deleted or has expired since the write's first attempt.
+            // This CRDT write is a retry, and the value was deleted or has expired since the first attempt. So write a
+            // tombstone.
             ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
             ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
                 ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
@@ -182,7 +185,7 @@ impl Slot {
         }
     }
 
-    /// Counts a failed operation towards the quarantine of its data type.
+    /// Records that the data type plugin failed on an operation. Repeated failures put the plugin in quarantine.
     fn blame(&self, job: &WriteJob, apply: &Apply, error: &TypeError, ports: Ports<'_>) {
         if let (TypeError::Failed(reason), ApplyAction::Operate(_)) = (error, &apply.action) {
             let key = digest::key_hash(&job.key.engine_key(ports.partition_bits));
@@ -198,8 +201,8 @@ impl Slot {
         if new.is_some() { Ok(new) } else { receipt::find(ports.store, id) }
     }
 
-    /// Reports that this replica has already stored a retried data type operation. The answer includes the operation's
-    /// dot and the current record.
+    /// Answers a coordinator that is retrying a CRDT operation which this replica has already applied. The answer holds
+    /// the operation's dot and the current record.
     fn dedup(&mut self, job: &WriteJob, Receipt { dot, .. }: Receipt, ports: Ports<'_>) -> WriteOutcome {
         match self.versions(ports, &job.key.engine_key(ports.partition_bits)) {
             Ok(versions) => {
@@ -211,11 +214,11 @@ impl Slot {
         }
     }
 
-    /// Collects the versions to which a write is applied. They come from the local record and from the coordinator's
-    /// quorum read.
+    /// Collects the versions to which a CRDT write is applied: those in the local record, and those that the
+    /// coordinator read from a quorum.
     ///
-    /// A version is omitted if either source has superseded it. The quorum read supersedes the versions that its causal
-    /// context covers, except for the versions that the read returned.
+    /// A version is omitted if either source shows that it is superseded. For the quorum read, that means its causal
+    /// context covers the version, but it did not return the version.
     fn inputs(&self, mut held: Vec<Version>, job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Version> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));

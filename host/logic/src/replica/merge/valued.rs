@@ -1,8 +1,8 @@
-//! Resolves conflicts on write with a value resolver.
+//! Resolves conflicts at write time with a resolver that merges the siblings' values.
 //!
-//! The inputs of a merge are not marked as superseded. So a hint, a repair or a lagging owner may deliver an input
-//! again, and the resolver then merges it with the result. This is harmless, because a resolver must be idempotent,
-//! commutative and associative.
+//! The merged siblings are not marked as superseded. So a hint, a repair or a lagging owner may deliver one of them
+//! again, and the resolver then merges it with the earlier result. This is harmless, because a resolver must be
+//! idempotent, commutative and associative.
 
 use super::{Candidate, Ports, Slot, siblings};
 use crate::index::metadata::Row;

@@ -1,7 +1,7 @@
 //! Deletes the records of dropped keyspaces.
 //!
-//! The digests show which partitions still have such records. A partition's digests are reset last, so an interrupted
-//! sweep resumes after a restart.
+//! A partition has such records as long as it has anti-entropy digests for a dropped keyspace. These digests are reset
+//! only after the records are deleted. So an interrupted deletion resumes after a restart.
 
 use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, reset_deltas};
 use crate::index::purgeable::PurgeEntries;
@@ -31,8 +31,8 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // Return an empty resume key once this partition has no records of dropped keyspaces left. The next job then picks
-    // another partition that has such records.
+    // When this partition is finished, return an empty key as the place to resume. The next job then starts over, and
+    // picks another partition that has records of dropped keyspaces.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
@@ -116,8 +116,9 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Drop the second and the fourth of the five keyspaces. The sweep must delete their records. The fifth keyspace
-        // is missing from the digest table too, but its high id marks it as newly created. So its records must stay.
+        // Drop the second and the fourth of five keyspaces, by making them unknown to this node. Their records must be
+        // deleted. The fifth keyspace is unknown too, but its id is too high for a dropped keyspace: it was just
+        // created. So its records must stay.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

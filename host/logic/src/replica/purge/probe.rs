@@ -1,8 +1,8 @@
-//! Tests whether the tombstones of a custom resolver can be purged.
+//! Checks whether it is safe to purge tombstones in a keyspace with a custom resolver.
 //!
-//! After the GC watermark has passed a tombstone, only later writes can arrive. So the tombstone can be purged only if
-//! it would lose against every later write. This module runs the resolver on test conflicts between a tombstone and a
-//! later write. The conflicts are fixed, so all nodes get the same result.
+//! Once the GC watermark has passed a tombstone, only later writes can arrive. Purging is safe only if the resolver
+//! would prefer every such write to the tombstone. This module checks that by running the resolver on sample conflicts
+//! between a tombstone and a later write. The samples are fixed, so all nodes get the same result.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::model::time::Hlc;
@@ -15,8 +15,8 @@ const DELETED: Hlc = Hlc::from_ms(1_800_000_000_000);
 /// second, an hour and a year.
 const DELAYS: [Hlc; 5] =
     [Hlc(1), Hlc::from_ms(1), Hlc::from_ms(1_000), Hlc::from_ms(3_600_000), Hlc::from_ms(31_536_000_000)];
-/// The size and the hash of each value that competes with the tombstone in a test conflict. `None` stands for a second
-/// tombstone.
+/// The values that compete with the tombstone in the sample conflicts, each given as its size and its hash. `None`
+/// stands for a second tombstone.
 const VALUES: [Option<(u32, u64)>; 6] = [
     None,
     Some((0, 0x2D06_8005_38D3_94C2)),

@@ -18,7 +18,7 @@ pub(super) enum Verdict {
     Wait,
     /// The record has a value that will expire.
     AwaitExpiry,
-    /// No later purge can remove the record, unless it is written again.
+    /// Keep the record. Later purges need not look at it unless it is written again.
     Keep,
 }
 
@@ -48,9 +48,9 @@ impl<'a> Rules<'a> {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
-            // Keep the record until the cluster has agreed on a purge horizon (a time and an epoch up to which to
-            // purge). Until then, another owner may run an older release that can't purge this record. The first purge
-            // with a horizon scans the whole partition, and finds the record again.
+            // Keep the record until the cluster has agreed on a purge horizon, the limit up to which such records may
+            // be purged. Without a horizon, another owner may still run an older release that can't purge this record.
+            // The record is not forgotten: the first purge with a horizon scans the whole partition.
             (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
         }
     }
@@ -79,8 +79,9 @@ impl<'a> Rules<'a> {
         let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);
         let epoch = if hides_others { horizon.causal } else { self.watermark.epoch };
         let watermark = Watermark { epoch, ..self.watermark };
-        // A CRDT's tombstone deletes all values created before its cutoff time. Wait until the GC watermark has passed
-        // that time too. Otherwise an owner that purges a moment later could delete a newly created value.
+        // A CRDT's tombstone deletes all values that were created before its cutoff time. So purge it only once the GC
+        // watermark has passed the cutoff too. Otherwise a client could create a new value before the cutoff time, and
+        // an owner that still has the tombstone would delete that value.
         Verdict::purge_if(versions.iter().all(|v| watermark.covers(v.epoch, v.written.max(v.lineage.cutoff))))
     }
 

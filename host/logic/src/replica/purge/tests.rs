@@ -26,8 +26,8 @@ fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
     purge_with(disk, (watermark, None), whole, FakeResolver::Work)
 }
 
-/// Purges all partitions, including values that expired by `expired_ms` and causal records up to the epoch `causal`.
-/// Returns the number of removed records.
+/// Runs tombstone GC on all partitions, and returns the number of removed records. Also purges values that expired by
+/// `expired_ms`, and tombstones of causal keyspaces up to the epoch `causal`.
 fn purge_to(disk: &Disk, watermark: Watermark, (expired_ms, causal): (u64, u64)) -> u64 {
     purge_with(disk, (watermark, Some(Horizon { expired_ms, causal: Epoch(causal) })), false, FakeResolver::Work)
 }

@@ -1,6 +1,7 @@
-//! Compares a candidate version of a data type with the keyspace's active version.
+//! Tests a candidate data type plugin against the keyspace's active plugin.
 //!
-//! The two versions may encode their states differently. So a trial compares the answers to queries, never the states.
+//! The two plugins may encode their CRDT states differently. So the test compares their answers to queries, never the
+//! states.
 
 use super::{Findings, Resolved, Sample, SampleValue, Trial, shadow_for};
 use crate::cluster::Shadows;

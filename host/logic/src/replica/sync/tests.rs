@@ -216,13 +216,14 @@ fn an_empty_owner_is_filled_from_either_side() {
         assert_eq!(end, End::Repaired);
         assert!(equal(&full, &empty));
         assert_eq!(stats.sent + stats.received, keys.len() as u64, "each record travels once");
-        // The records fill 13 messages. One request per hash bucket would take about 1,000 requests.
+        // Anti-entropy must send many hash buckets per request. These records fit into 13 messages, whereas one request
+        // per bucket would take about 1,000 requests.
         assert!(stats.steps < 40, "many buckets to a page: {stats:?}");
     }
 }
 
-/// Anti-entropy must cope with very unequal owners. All keys with one partition key share a bucket, which is compared
-/// in slices. The initiator has few keys, so it chooses few slices. Each slice then covers many of the peer's keys.
+/// Anti-entropy must work when the peer has far more keys in one hash bucket than the initiator. The initiator splits
+/// the bucket into slices based on its own few keys. Each slice then covers thousands of the peer's keys.
 #[test]
 fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;

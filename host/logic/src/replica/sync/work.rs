@@ -13,16 +13,17 @@ use bytes::Bytes;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys per slice. Anti-entropy splits a bucket into slices, each with its own digest. To find one
-/// differing key, the owners exchange all slice digests, and then the record fingerprints of one slice.
+/// The target number of keys per slice. Anti-entropy splits a hash bucket into slices, and computes a digest for each.
+/// To find a differing key, the owners first compare the slices' digests. They then compare the hashes of single
+/// records, but only in a slice that differs.
 pub const SLICE_KEYS: usize = 32;
 
-/// The maximum number of record fingerprints that the peer lists for one slice of a hash bucket. The limit bounds
-/// memory.
+/// The maximum number of record fingerprints that an anti-entropy answer lists for one slice of a hash bucket. The
+/// limit bounds memory.
 ///
-/// The owner that initiates anti-entropy chooses the number of slices from its own record count. If the peer has far
-/// more records, a slice can reach this limit. The peer lists the remaining fingerprints in a later comparison, after
-/// the initiator has received more records.
+/// The initiator splits a bucket into slices based on its own record count. So if its peer has far more records, a
+/// slice can exceed this limit. A later round finds the omitted records: by then the initiator has more records, and
+/// uses more slices.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
 /// The approximate maximum number of bytes that one anti-entropy disk job reads. The job checks this limit between
@@ -61,8 +62,9 @@ struct Scan<'a> {
     whole: bool,
 }
 
-/// Hashes a record twice, seeded with the session's nonce. The high bits of the first hash select the record's slice of
-/// its bucket. The second hash is the record's fingerprint.
+/// Returns two hashes for anti-entropy, both seeded with the session's nonce. The first covers the key, and its high
+/// bits assign the record to a slice of its hash bucket. The second also covers the contents, and is the record's
+/// fingerprint.
 pub(super) fn print(nonce: u64, engine_key: &[u8], record: &Record) -> (u64, u64) {
     let slice = xxh3_64_with_seed(engine_key, nonce);
     (slice, xxh3_64_with_seed(&record.digest().to_le_bytes(), slice))
@@ -73,7 +75,8 @@ struct Seen<'a> {
     engine_key: &'a [u8],
     /// The stored size of the key and the record.
     bytes: usize,
-    /// A hash of the key. Its high bits select the slice (subdivision) of the bucket that the record belongs to.
+    /// A hash of the key. Anti-entropy splits each bucket into slices, and the high bits of this hash select the
+    /// record's slice.
     slice: u64,
     print: u64,
     record: Record,
@@ -263,8 +266,8 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // The answer has reached its size limit, so omit the remaining merged records. The requesting owner will
-            // compare the hash buckets of the omitted records again.
+            // The answer has reached its size limit. Omit the remaining records, although their merged state differs
+            // from what the requesting owner sent. That owner will compare their hash buckets again.
             more = true;
             break;
         }

@@ -31,7 +31,7 @@ impl AccessService {
     }
 
     /// Rejects changes to users, roles and tokens until all members support access control. A member on an older
-    /// release could not decode such a change in the epoch log.
+    /// release could not decode the Raft log entry of such a change.
     fn check_level(&self, state: &State) -> Result<(), Fault> {
         if let Some((joined, expected)) = state.forming() {
             return Err(OpError::Forming { joined, expected }.into());
@@ -52,8 +52,8 @@ impl AccessService {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
-    /// Converts a requested access control change into its form in the epoch log. If the change creates an API token,
-    /// also returns the token's text.
+    /// Converts a requested access control change into the form that the Raft log stores. If the change creates an API
+    /// token, also returns the token's text.
     async fn prepare(&self, change: Change) -> Result<(AccessChange, Option<String>), Fault> {
         let key = |text: String| text.trim().parse().map(|KeyId(key)| key).map_err(Fault::invalid);
         let change = match change {

@@ -69,8 +69,9 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Check that this reply fits into the memory limit for responses that clients have not read yet. The
-        // reservation can be dropped at once: the gRPC response body reserves the memory again before this task yields.
+        // Fail the call if this reply exceeds the memory budget for responses that clients have not read yet. `hold`
+        // reserves the memory only as a check. Releasing it at once is safe, because the gRPC response body makes its
+        // own reservation before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }

@@ -1,4 +1,4 @@
-//! Converts the errors of proposals to the epoch log into errors for clients.
+//! Converts the errors of Raft proposals into errors for clients.
 
 use crate::cluster::epoch_log::ProposeError;
 use crate::format::fault::{Fault, Reason};

@@ -1,12 +1,12 @@
-//! `Kv.Session`: a bidirectional stream that pipelines operations. Results arrive in any order, matched by the client's
-//! ids.
+//! `Kv.Session`: a bidirectional stream that pipelines operations. Results arrive in any order, and the client matches
+//! them to its operations by id.
 //!
-//! A session is a single polled stream, with no task or channel per operation. The event loop's replies collect in one
-//! queue. Whenever the connection can send, the queued results are batched into one response.
+//! A session is a single `Stream`, with no task or channel per operation. Replies from the node's event loop collect in
+//! one queue. Whenever the connection can send, the queued results are batched into one response.
 //!
-//! Flow control relies on HTTP/2. The session stops reading at its limit of operations in flight (its *window*), and is
-//! not polled while the client does not read. Replies that arrive meanwhile count against the memory limit for
-//! [`Unread`] responses.
+//! Flow control relies on HTTP/2. The session stops reading requests when it reaches its limit of operations in flight
+//! (its *window*). If the client stops reading responses, the stream is no longer polled. Replies that arrive in that
+//! time count against the memory limit for [`Unread`] responses.
 
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
@@ -197,13 +197,13 @@ impl<I> Session<I> {
             // Ignore errors when estimating the size of results. A small error may stand for a result that was too
             // large to send, and would wrongly lower the estimate.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
-                // Lower the estimate of result sizes by 1/128 per result. One large result is then forgotten after a
-                // few hundred small results.
+                // Estimate the next result's size as the largest recent size, decaying by 1/128 per result. One large
+                // result is thus forgotten after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Dequeuing a result releases its share of the memory limit for unread responses. That is safe, because the
-            // gRPC response body makes its own reservation before this task yields.
+            // Removing a result from the queue frees the memory that was reserved for it. The result is still accounted
+            // for, because the gRPC response body reserves that memory again before this task yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

@@ -159,8 +159,9 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Check that this reply fits into the memory limit for responses that clients have not read yet. The reservation
-    // can be dropped at once: the HTTP response body reserves the memory again before this task yields.
+    // Fail the request if this reply exceeds the memory budget for responses that clients have not read yet. `hold`
+    // reserves the memory only as a check. Releasing it at once is safe, because the HTTP response body makes its own
+    // reservation before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

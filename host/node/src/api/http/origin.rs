@@ -15,8 +15,8 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 const SEC_FETCH_SITE: &str = "sec-fetch-site";
 
-/// The page on which a user confirms a write through `GET /set`. The page's form repeats the request as a POST, to
-/// which the browser adds an `Origin` header.
+/// The HTML page that asks the user to confirm a write requested with `GET /set`. The page's form repeats the request
+/// as a POST, so that the browser adds an `Origin` header.
 const CONFIRM: &str = "<!doctype html>\n<meta charset=\"utf-8\">\n<title>Write?</title>\n\
     <p>This address writes a value. Nothing was written yet.</p>\n\
     <form method=\"post\"><button>Write it</button></form>\n";

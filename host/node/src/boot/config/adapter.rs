@@ -26,7 +26,8 @@ pub enum Adapter {
     Compress,
     /// The built-in adapter that encrypts values.
     Encrypt,
-    /// The built-in Bitcask engine, which is itself a plugin and needs no adapter.
+    /// The built-in Bitcask storage engine. The plugin implements the engine itself, instead of selecting one in the
+    /// binary.
     Bitcask,
     /// The path of a plugin component.
     Component(PathBuf),

@@ -16,8 +16,8 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 30;
 /// The minimum memory for the storage engine. With less, the engine spends its time flushing and rereading.
 const STORAGE_BYTES_MIN: u64 = 1 << 20;
-/// The minimum disk space to keep free: on a full disk, an engine can't compact and the epoch log can't write. fjall
-/// reserves its own space, so this minimum is for the other engines.
+/// The minimum disk space to keep free. On a full disk, the storage engine can't compact and the Raft log can't append.
+/// The engine fjall reserves its own space, so this minimum matters only for the other engines.
 const RESERVE_BYTES_MIN: u64 = 256 << 20;
 
 impl Config {
@@ -167,8 +167,8 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     let all = u64::MAX;
     in_range(out, &["limits.key_bytes_max"], limits.key_bytes_max as u64, 1, KEY_BYTES_MAX as u64);
     in_range(out, &["limits.value_bytes_max"], limits.value_bytes_max as u64, 1, VALUE_BYTES_MAX as u64);
-    // Stay well below `ITEMS_MAX`, the limit on items in one gRPC message. In a session stream, the batch itself counts
-    // as an item too.
+    // Cap the batch size at half of `ITEMS_MAX`, the limit on items in one gRPC message. The margin is needed because a
+    // `Kv.Session` message counts the batch itself as an item too.
     in_range(out, &["limits.batch_items_max"], limits.batch_items_max as u64, 1, ITEMS_MAX as u64 / 2);
     in_range(out, &["limits.batch_bytes_max"], limits.batch_bytes_max as u64, 1, BATCH_BYTES_MAX as u64);
     in_range(out, &["limits.operations_max"], limits.operations_max as u64, 1, 1 << 24);

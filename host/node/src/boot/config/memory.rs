@@ -27,7 +27,8 @@ impl Config {
         self.fitted_to(&budget)
     }
 
-    /// Lowers the memory of the engine and of the queues to `budget`, the result of [`Self::memory_budget`].
+    /// Lowers the memory limits of the storage engine and of the queues to fit `budget`, the result of
+    /// [`Self::memory_budget`].
     pub(crate) fn fitted_to(mut self, budget: &Budget) -> Self {
         (self.storage.memory_bytes, self.limits) = (budget.engine, budget.limits.clone());
         self

@@ -191,9 +191,9 @@ pub struct Cluster {
     /// The node with this id acts as if `bootstrap` were set, so that all nodes can share one configuration file. Zero
     /// selects no node.
     pub bootstrap_node: NodeId,
-    /// Peer addresses (`host:port`) of some members; one reachable member is enough. A node with `bootstrap` set first
-    /// checks that none of these peers has a cluster. Its own data directory may be empty only because its disk was
-    /// lost.
+    /// Peer addresses (`host:port`) of some members; one reachable member is enough. A node with `bootstrap` set
+    /// creates a cluster only if none of these peers is already in one. This keeps a bootstrap node that lost its disk
+    /// from creating a second cluster.
     pub join: Vec<String>,
     /// The number of nodes that must join before the ring is formed. Only the bootstrap node's value applies.
     #[serde(rename = "initial_nodes", alias = "expect")]
@@ -208,8 +208,8 @@ pub struct Cluster {
     pub join_policy: JoinPolicy,
     /// The command to start a node that is down, as suggested in warnings. `{node}` stands for the node's id.
     pub start_command: String,
-    /// A command such as `kubectl describe pod`, for operators who can't log in to a node's machine. If it is set,
-    /// warnings suggest this command instead of commands that run on that machine.
+    /// A command that shows a node's state remotely, such as `kubectl describe pod`. Set it if operators can't log in
+    /// to the nodes' machines. Warnings then suggest this command instead of commands that need a login.
     pub inspect_command: String,
 }
 
@@ -253,7 +253,8 @@ pub struct Storage {
     /// Adapters that wrote the existing data but are no longer used. The node needs them to migrate that data.
     #[serde(rename = "previous_adapters", alias = "earlier")]
     pub earlier: Vec<Link>,
-    /// A second engine on trial. It gets the same write batches and is compared with the store, but serves no reads.
+    /// A second storage engine to test beside the real one. It gets the same writes and its contents are compared with
+    /// the real engine's, but it serves no reads.
     pub shadow: Option<Link>,
     /// The total memory for the storage engine's block cache and write buffers. The engine's adapter divides the memory
     /// between the two.

@@ -264,8 +264,8 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let one = replicated(&local_write(11, "eggs", &seen), 11, false);
     let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
     commit_group(&here, &[one.clone(), two.clone()]);
-    // Anti-entropy sends a record's versions one by one. The last version carries the record's superseded dots. Deliver
-    // only the last version, as if the receiver's disk had refused the first.
+    // Anti-entropy sends a record's siblings as separate writes. Only the last write carries the dots that the siblings
+    // supersede. Deliver only that last write, as if the receiver had failed to store the first.
     let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -1,4 +1,4 @@
-//! Tests of the conflicts that a commit collects for a shadow resolver (a resolver on trial).
+//! Tests that a commit collects the right conflicts for testing a candidate resolver.
 
 use super::*;
 use crate::cluster::Shadow;
@@ -6,7 +6,7 @@ use crate::port::StoreError;
 use crate::replica::shadow::{Findings, TrialLog};
 use crate::testing::{FIRST_PLUGIN, LWW, LWW_PLUGIN, Tallies};
 
-/// Puts first-write-wins on trial in the last-write-wins keyspace.
+/// Configures first-write-wins as the candidate resolver to test in the last-write-wins keyspace.
 fn shadows() -> Shadows {
     [(LWW, Shadow { active: LWW_PLUGIN, candidate: FIRST_PLUGIN, runs: true })].into()
 }

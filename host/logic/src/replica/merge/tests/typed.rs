@@ -21,14 +21,14 @@ fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     WriteJob { allocate_dot: Some(at), superseded, policy, apply, ..job(&tally(), version(1, 0, Hlc(at), None)) }
 }
 
-/// Builds the write job by which another owner stores the CRDT state that `job` produced.
+/// Builds the write that replicates the result of the CRDT operation `job` to another owner.
 fn replicated(job: &WriteJob, outcome: &WriteOutcome) -> WriteJob {
     let WriteOutcome::Applied { version, superseded, .. } = outcome else { panic!("{outcome:?}") };
     let (version, superseded) = (Version::clone(version), superseded.clone());
     WriteJob { version, superseded, allocate_dot: None, apply: None, ..job.clone() }
 }
 
-/// The counter of the dot that each applied operation got.
+/// Returns the dot counter that was allocated to each applied CRDT operation.
 fn counters(outcomes: &[WriteOutcome]) -> Vec<u64> {
     let counter = |outcome: &WriteOutcome| match outcome {
         WriteOutcome::Applied { version, .. } => version.dot.counter,
@@ -129,8 +129,8 @@ fn a_repeated_operation_rewrites_the_state_without_being_applied() {
     assert!(matches!(&outcomes[..], [WriteOutcome::Applied { reply: None, .. }]), "{outcomes:?}");
     assert_eq!(counters(&outcomes), [12]);
     assert_eq!(lines(&disk), ["1/1/10 a\n1/1/11 b"]);
-    // The retry claims that its first attempt got dot counter 77. The record does not cover that dot, so the owner must
-    // refuse the retry.
+    // The retry claims that its first attempt got dot counter 77. The stored record has never seen that dot, so the
+    // owner must refuse the retry.
     assert_eq!(commit_group(&disk, &[again(30, 77)]), [WriteOutcome::Refused(Refused::DamagedRecord)]);
 }
 
@@ -182,7 +182,7 @@ fn an_operation_whose_commit_failed_leaves_no_receipt() {
     assert_eq!(dedup(&disk, 7), None);
 }
 
-/// Builds a write to a CRDT at the time `at`, in milliseconds. If the write creates a value, the value stores its
+/// Builds a write to a CRDT at the time `at`, in milliseconds. A CRDT value that this write creates records its
 /// creation time.
 fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record) -> WriteJob {
     let mut job = operate(Hlc::from_ms(at).0, "", seen);

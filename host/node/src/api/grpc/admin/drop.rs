@@ -24,8 +24,8 @@ impl AdminService {
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 
-    /// Proposes a new keyspace to the epoch log. If a dropped keyspace still holds the name, waits for the name to
-    /// become free and retries once.
+    /// Proposes the creation of a keyspace through Raft. If the name is still reserved by a dropped keyspace, waits for
+    /// the name to become free and retries once.
     pub(super) async fn propose_with_free_name(&self, name: &str, create: Entry) -> Result<Applied, Fault> {
         match self.propose(create.clone()).await {
             Err(fault) if fault.reason == Reason::NameHeld => {

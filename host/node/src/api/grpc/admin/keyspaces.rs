@@ -92,8 +92,8 @@ fn find_plugin(handle: &Handle, name: &str, typed: bool) -> Result<(String, Reso
     if let Some(found) = builtin().find(|(known, ..)| known == name) {
         return Ok(found.clone());
     }
-    // Read the cluster state directly from the epoch log. The event loop's copy of that state can lag, and may lack a
-    // newly installed plugin.
+    // Read the latest committed cluster state. The event loop's copy can lag behind it, and may lack a newly installed
+    // plugin.
     let state = handle.epoch_log.watch().borrow().clone();
     if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
         return Ok((plugin.full_name(), hash, plugin.role));
@@ -110,8 +110,9 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Checks that a keyspace is causal if and only if its resolver keeps siblings. Without causal contexts, clients could
-/// not replace siblings. In a causal keyspace, a resolver that discards versions could silently lose writes.
+/// Checks that a keyspace uses causal contexts if and only if its resolver keeps siblings. Without contexts, clients
+/// could never replace the siblings. With contexts, a resolver that discards concurrent versions could silently lose
+/// writes.
 fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(

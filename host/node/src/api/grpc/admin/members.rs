@@ -22,7 +22,7 @@ const CHANGES_MAX: usize = 64;
 static PLANS: Semaphore = Semaphore::const_new(2);
 
 impl AdminService {
-    /// The latest state of the epoch log, which can be newer than the event loop's.
+    /// Returns the latest committed cluster state. The copy that the node's event loop uses can lag behind it.
     pub(super) fn committed_state(&self) -> Arc<State> {
         Arc::clone(&self.handle.epoch_log.watch().borrow())
     }
@@ -98,7 +98,7 @@ impl AdminService {
         }
     }
 
-    /// Validates the membership changes of a request, and converts them into their form in the epoch log.
+    /// Validates the membership changes of a request, and converts them into the form that the Raft log stores.
     fn change_requests(
         &self,
         state: &State,
@@ -209,8 +209,8 @@ fn alive(node: NodeId) -> Fault {
     Fault::new(Reason::NodeAlive, message)
 }
 
-/// Converts the epoch log's refusal of a membership change into an error for the client. Once the ring exists,
-/// [`Refusal::Order`] can only mean that the member's state (such as joining or dead) does not allow the change.
+/// Converts the refusal of a proposed membership change into an error for the client. [`Refusal::Order`] is reported as
+/// a wrong member state (such as joining or dead), which is its only possible cause once the ring exists.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),

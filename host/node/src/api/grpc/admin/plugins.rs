@@ -28,7 +28,7 @@ const TURN_WAIT: Duration = Duration::from_secs(30);
 const MESSAGE_BYTES_MAX: usize = 3 << 10;
 
 impl AdminService {
-    /// Receives an upload, proposes the plugin to the epoch log, and returns its hash.
+    /// Receives a plugin upload, proposes its installation through Raft, and returns the plugin's hash.
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
@@ -51,8 +51,8 @@ impl AdminService {
             bytes: about.bytes,
             role: about.role,
         };
-        // Propose the plugin to the epoch log in a separate task, which continues if the client disconnects. The log
-        // may already list the plugin by then, and this node must keep the only copy of the plugin's file.
+        // Propose the plugin through Raft in a separate task, so that a client's disconnect can't cancel the proposal.
+        // A cancelled proposal might still commit, while this node discards the only copy of the plugin's file.
         let (admin, entry) = (self.clone(), sign(entry)?);
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;
@@ -118,7 +118,7 @@ impl AdminService {
         Ok(AlterPluginResponse { plugin, epoch: state.epoch.0 })
     }
 
-    /// The latest state of the epoch log, which can be newer than the event loop's.
+    /// Returns the latest committed cluster state. The copy that the node's event loop uses can lag behind it.
     fn latest(&self) -> Arc<State> {
         self.handle.epoch_log.watch().borrow().clone()
     }

@@ -12,12 +12,14 @@ use tonic::Request;
 /// The gRPC metadata key with which a client names the author of a configuration change. The name is not authenticated.
 const WHO: &str = "mks-who";
 
-/// A function that authorizes a caller, and records the caller as the author of an epoch log entry.
+/// A function that checks whether the caller may propose a Raft log entry, and records the caller as the entry's
+/// author.
 pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Returns a closure that writes the caller's name into a Raft log entry, and the message of the gRPC request.
+/// Returns a closure and the gRPC request's message. The closure records the request's caller as the author of a Raft
+/// log entry.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
@@ -47,8 +49,8 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
-/// Hides the sample conflicts in the reports of resolvers on trial, because the samples contain keys and values. The
-/// samples stay only for keyspaces that the caller may read.
+/// Removes the example conflicts from the test reports of candidate resolvers, because the examples contain keys and
+/// values. The examples stay only for keyspaces that the caller may read.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);

@@ -1,4 +1,5 @@
-//! Reports example conflicts: this node's latest, and those on which a resolver on trial and the active one disagree.
+//! Reports example conflicts: those that this node resolved most recently, and those on which a candidate resolver
+//! under test disagrees with the active resolver.
 
 use crate::cluster::plugins::Shadows;
 use crate::security::Caller;
@@ -8,7 +9,8 @@ use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{Sample, SampleValue, SampleVersion, TrialReport};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
-/// The keyspaces in which `plugin` is on trial, with the conflicts on which it and the active resolver disagree.
+/// The keyspaces that are testing `plugin` as a candidate, with the conflicts on which it and the active resolver
+/// disagree.
 pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
     let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
