@@ -10,7 +10,8 @@ use crate::model::time::{AHEAD_MAX_MS, Clocks, Hlc, Now};
 
 /// Each node adds `node id % NODE_SLOTS` to a timestamp, so that concurrent coordinators pick different timestamps.
 const NODE_SLOTS: u64 = 16;
-/// The number of distinct timestamps that one node can issue within a millisecond.
+/// The number of distinct timestamps that one node can issue within a millisecond. A timestamp's 16-bit counter is
+/// shared among `NODE_SLOTS` nodes.
 const PER_MS: u64 = (1 << 16) / NODE_SLOTS;
 
 impl Peer {
@@ -49,9 +50,9 @@ impl Node {
 
     /// Whether a peer's write must be refused because its timestamp is too far in the future.
     ///
-    /// A future timestamp is accepted if the peer's wall clock is at most `clock_offset_max_ms` ahead of this node's.
-    /// Such timestamps are legitimate after the wall clocks were set back: new writes must still exceed the timestamps
-    /// issued before.
+    /// A future timestamp is accepted as long as the peer's wall clock is at most `clock_offset_max_ms` ahead of this
+    /// node's. Correct nodes issue such timestamps after their wall clocks were set back, because timestamps never
+    /// decrease.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
@@ -94,9 +95,10 @@ impl Node {
         if written > above {
             return written;
         }
-        // The timestamp to exceed (`above`) is too far in the future for this node's clock to follow. So leave the
-        // clock unchanged, and derive the new timestamp from `above`. Add a serial number, because hints for different
-        // keys can have equal dots. Only the timestamp then keeps the hints' ids distinct.
+        // The new timestamp must exceed `above`, but `above` is too far in the future to advance this node's clock to
+        // it. So derive the timestamp from `above`, and leave the clock unchanged. Add a serial number to keep such
+        // timestamps distinct. A hint's id contains the dot and the timestamp, and writes of different keys can have
+        // equal dots.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

@@ -32,8 +32,8 @@ pub struct NeedsSync {
     pub everything: bool,
 }
 
-/// A batch of hints for a busy owner never shrinks below this size. In a smaller batch, a few hints that always fail
-/// could block the rest.
+/// The minimum size of a batch of hints for a busy owner. A smaller batch could consist only of hints that always fail,
+/// and the later hints would never be sent.
 const WINDOW_MIN: usize = 8;
 
 /// The state of hint delivery to one owner.
@@ -208,7 +208,8 @@ impl Node {
         // If this node is an owner and its local write is still pending, it needs no hint. The local write will still
         // complete.
         let still = op.unanswered().any(|o| o == self.me);
-        // A removed member gets no hint, because the cleanup of its hints may already have run.
+        // Store no hint for a removed member. This node may already have deleted that member's hints, so a new hint
+        // would stay on disk.
         let needs_hint = |o: &NodeId| self.state.members.contains_key(o) && (*o != self.me || !still);
         let missing: Vec<NodeId> = op.owners_needing_hints().filter(needs_hint).collect();
         for owner in missing {
@@ -335,8 +336,8 @@ impl Node {
         self.reconcile_hints(step);
     }
 
-    /// Counts the stored hints once after startup, and removes the hints for former members. The removal waits until
-    /// the hints that counted towards a sloppy quorum are delivered.
+    /// Counts the stored hints once after startup, and deletes the hints that are addressed to former members. A former
+    /// member's hints are kept while any of them counted towards a sloppy quorum and is still undelivered.
     pub(crate) fn reconcile_hints(&mut self, step: &mut Step<'_>) {
         if self.hints.count_state == CountState::NotStarted {
             self.hints.count_state = CountState::Running;

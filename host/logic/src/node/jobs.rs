@@ -14,14 +14,15 @@ const LARGE_BYTES: usize = 4 << 10;
 /// tracks and limits its own jobs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobFor {
-    /// An operation that this node coordinates, or a read repair.
+    /// The disk job belongs to an operation that this node coordinates, or to a read repair.
     Own(Tag),
     /// A request that a peer coordinates, and that this node serves as a replica.
     Peer {
         node: NodeId,
         tag: Tag,
     },
-    /// A client's request to watch keys. The request waits while this node stores missing versions from other owners.
+    /// The disk job stores versions that a watch request found only on other owners. The watch request waits for the
+    /// job.
     Watch(Tag),
     /// An anti-entropy session that this node started, or that it serves for another owner.
     Sync(Tag),

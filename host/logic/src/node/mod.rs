@@ -165,8 +165,8 @@ pub struct Node {
     state: Arc<State>,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     ring_digests: placement::RingDigests,
-    /// The sequence number of this run of the node's process. It is zero until the cluster assigns it, and the node
-    /// coordinates no writes during that time.
+    /// This process's incarnation: a number that the cluster assigns each time the node starts. Zero until it is
+    /// assigned. The node coordinates no writes until then.
     incarnation: Incarnation,
     /// The hybrid logical clock, which gives writes their timestamps.
     clock: Clock,
@@ -326,7 +326,8 @@ impl Node {
         self.incarnation
     }
 
-    /// Whether the cluster has removed this node, or has registered a later start of it. This process must then stop.
+    /// Whether this process must stop: the cluster has removed this node, or a newer process has registered as this
+    /// node.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         let member = self.state.members.get(&self.me);

@@ -166,14 +166,15 @@ impl Node {
     /// Returns the refusal for a write that is so old that tombstone GC may have purged a later delete. Storing such a
     /// write could bring back a deleted value.
     fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
-        // Answer `Busy` just after a start, while this node can't tell yet which writes are too old for tombstone GC.
+        // Just after a start, this node does not know yet how far tombstone GC has got. It can't tell whether the write
+        // is too old to store safely, so answer `Busy`.
         if !self.knows_purged() || !write.fresh && self.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // For a client's write, only the timestamp can be too old, because the epoch was already checked. Answer
+        // A client's write has already passed the epoch check, so only its timestamp can be too old. Answer
         // `StaleTimestamp`, so that the coordinator retries with a later timestamp.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
@@ -235,8 +236,9 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // A dot with counter zero is a placeholder in a new write of this node. To allocate the real dot, the store
-        // needs a timestamp that is unique to the write. The clock's latest timestamp was just issued for this write.
+        // A dot with counter zero is a placeholder: the local store must allocate the real dot. For that, the store
+        // needs a timestamp that no other write has. Pass the clock's latest timestamp, which was just issued for this
+        // write.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
@@ -279,8 +281,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) durability: Durability,
     /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
     pub(crate) replaces: bool,
-    /// The write is applied only if the versions with these dots are already stored ([`WriteJob::required_dots`]).
-    /// Local writes only.
+    /// The store applies this write only if it already has the versions with these dots ([`WriteJob::required_dots`]).
+    /// Never sent to other nodes.
     pub(crate) required_dots: Vec<Dot>,
     /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,

@@ -17,8 +17,8 @@ pub(crate) struct Peer {
     pub(crate) linked: bool,
     /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
     pub(crate) clock_offset_ms: i64,
-    /// The local wall clock minus the monotonic clock, in milliseconds, when the peer's last message arrived. A later
-    /// change of this difference reveals a jump of the wall clock. `None` before the first message.
+    /// The difference between this node's wall clock and its monotonic clock when the peer's last message arrived, in
+    /// milliseconds. If the difference changes later, the wall clock has jumped. `None` before the first message.
     pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,
@@ -103,8 +103,8 @@ impl Node {
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));
-                // A peer on an earlier release does not forward the id of the client's connection. Use the peer's node
-                // id instead.
+                // A peer on an earlier release forwards a request without the id of the client's connection. Use the
+                // peer's node id as the connection id.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
                 let request = Request { deadline_ms, connection, ..request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);

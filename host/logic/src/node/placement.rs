@@ -31,8 +31,8 @@ pub(crate) struct RingDigests {
 pub(crate) enum RingMatch {
     /// The coordinator and this node use the same ring.
     Same,
-    /// The coordinator's ring differs from this node's. This process never saw the coordinator's epoch, so it can't
-    /// tell whether a normal ring change explains the difference.
+    /// The coordinator's ring differs from this node's, and is from an epoch that this process never saw. The ring may
+    /// simply have changed since that epoch, so the difference does not prove an error.
     Unknown,
     /// Two nodes have different rings in the same epoch, so one node's cluster state is wrong.
     Other,
@@ -131,15 +131,14 @@ impl Node {
         }
     }
 
-    /// Whether an operation's owners have changed since it started. Also true for a read whose starting epoch is no
-    /// longer accepted.
+    /// Whether an operation must restart: its owners have changed, or it is a read that began in an epoch that owners
+    /// now refuse.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // A read must restart if its owners changed, or if they no longer accept the epoch in which the read began.
-            // Resending the read is not enough, because answers from the old epoch would still count towards the
-            // quorum.
+            // Restart a read if the key's owners changed, or if the owners now refuse the epoch in which the read
+            // began. Only resending the requests would leave the answers from the old epoch in the quorum.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

@@ -67,8 +67,8 @@ pub struct Load {
 pub enum HintDropped {
     /// The stored hints reached their size limit, or too many disk jobs for hints were running.
     NoSpace,
-    /// This node's store failed to store the hint. Or the hint was addressed to this node itself, and the store refused
-    /// the hinted write.
+    /// This node's store failed to write the hint. Also used if this node is the owner that missed the write, and its
+    /// store refused that write.
     Store,
     /// The stored hint is corrupt.
     Damaged,

@@ -10,7 +10,8 @@ pub struct Rows {
     /// The names of all values, concatenated. A name is a byte string that identifies one value uniquely within the
     /// store.
     pub names: Vec<u8>,
-    /// The offset in `names` at which each name ends. A name identifies one value within the store.
+    /// The offset in `names` at which each row's name ends. A name is a byte string that identifies one value in the
+    /// store.
     pub name_ends: Vec<u32>,
     /// The values of all rows, concatenated.
     pub values: Vec<u8>,
@@ -103,6 +104,6 @@ pub struct AdaptError {
     pub reason: String,
 }
 
-/// The first byte of a value that the storage adapters failed to decode. The engine's raw bytes follow. No storage
-/// format begins with this byte, so readers treat the value as a damaged record.
+/// Marks a value that the storage adapters failed to decode: this byte comes first, and the undecoded bytes follow. No
+/// valid record begins with this byte, so readers treat the value as a damaged record.
 pub const UNREADABLE: u8 = 0;

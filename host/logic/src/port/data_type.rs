@@ -9,8 +9,10 @@ use bytes::Bytes;
 /// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
 /// joined. The calls have no side effects on stored data: the caller decides whether to store a result.
 pub trait DataTypes: Send + Sync {
-    /// Applies an operation to the merge (join) of the given CRDT states. The operation's dot must be unused. The
-    /// states must include all operations that the dot's node has applied to the key since that node started.
+    /// Merges (joins) the given CRDT states, and applies an operation to the result.
+    ///
+    /// The operation's dot must be new. The states must include every operation that the node named in the dot has
+    /// applied to this key since that node started.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the operation or fails.

@@ -226,7 +226,7 @@ pub struct Siblings {
     pub values: Vec<Bytes>,
 }
 
-/// How a resolver has merged the values of siblings.
+/// The result of a resolver plugin that merges siblings by their values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
     /// Keep the versions at these zero-based indices. The list is sorted and not empty.

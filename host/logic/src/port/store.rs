@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum Table {
     /// The records, each under its storage key ([`crate::model::id::Key::engine_key`]). Values may be large.
     Records,
-    /// The epoch log: Raft entries and votes.
+    /// The cluster's Raft log: its entries and votes.
     Log,
     /// Metadata about the node's data directory.
     Meta,

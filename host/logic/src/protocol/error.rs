@@ -11,8 +11,8 @@ pub enum OpError {
     /// The cluster has no ring yet.
     #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
     Forming { joined: u32, expected: u32 },
-    /// This node has just started, and may not write yet. The cluster has not registered the start, or the node has not
-    /// received another member's clock reading.
+    /// This node has just started, and may not coordinate writes yet. Either the cluster has not registered the node's
+    /// start, or the node has not received another member's clock reading.
     #[error(
         "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
          the epoch log, or for the clock of another node. Nothing was done; send the request to another node"

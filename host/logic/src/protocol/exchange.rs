@@ -81,7 +81,7 @@ pub enum SyncAnswer {
         more: bool,
         /// The storage key after which the next request for records resumes.
         next: Bytes,
-        /// The number of versions in the request that the answering owner did not store.
+        /// The number of versions that the requester sent, and that the answering owner refused or failed to write.
         refused: u32,
     },
     Refused(SyncRefused),
@@ -96,8 +96,8 @@ pub enum SyncRefused {
     /// The answering owner has reached its limit of concurrent anti-entropy requests.
     #[error("it is busy with other comparisons")]
     Busy,
-    /// The answering owner can't compute digests for the requested epoch. The owner's digests already include records
-    /// of a later epoch, which can't be separated out.
+    /// The requester asked for digests of the records up to a given epoch. The answering owner can't supply them,
+    /// because its digests already include records of a later epoch.
     #[error("it holds records of a later epoch, and has no digests without them")]
     Unready,
     /// The requesting node or the answering node does not own the partition, according to the answering node's ring.
@@ -124,8 +124,8 @@ pub struct Sketch {
 /// Anti-entropy divides a hash bucket into at most 2^12 slices. Their digests then take 32 KiB.
 pub const SLICE_BITS_MAX: u8 = 12;
 
-/// The hashes of an owner's records in one hash bucket, for anti-entropy. A bucket is divided into slices. The list
-/// omits the slices on which the two owners agree.
+/// The hashes of an owner's records in one hash bucket, for anti-entropy. The bucket is divided into smaller hash
+/// ranges (slices). The list covers only the slices in which the two owners differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct List {
     pub bucket: u16,
@@ -139,10 +139,10 @@ pub struct List {
     pub more: bool,
 }
 
-/// Identifies records of a hash bucket by their fingerprints.
+/// A set of records in one hash bucket, each identified by a 64-bit fingerprint.
 ///
-/// A fingerprint is a 64-bit hash of the anti-entropy session's seed, the key and the record's digest. With only 32
-/// bits, a transfer of two million records would occasionally miss a record because of a collision.
+/// A fingerprint is a hash of the anti-entropy session's seed, the key and the record's digest. 32 bits are not enough:
+/// in a transfer of two million records, collisions would occasionally hide a record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prints {
     pub bucket: u16,
@@ -160,14 +160,15 @@ pub enum Work {
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// Find the records that this node or the peer lacks, by comparing the peer's record hashes with the local records.
-    /// During a partition handover, the job resumes after the storage key `after`, and finds only what the peer lacks.
+    /// Compare the peer's record hashes with the local records, to find the records that either node lacks. When this
+    /// node hands the partition over to the peer, find only the records that the peer lacks, starting after the storage
+    /// key `after`.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
     /// Read the records to send back to the peer:
     /// - Each record that the peer requested (`wants`).
-    /// - Each record that the peer sent (`sent`), if the local merge gave a different result.
+    /// - Each record that the peer sent (`sent`), if the local record differs from it after merging the two.
     ///
-    /// The read of the first requested bucket starts after the storage key `after`.
+    /// In the first requested bucket, the read starts after the storage key `after`.
     Fetch { range: Range, nonce: u64, sent: Vec<(Key, u64)>, wants: Vec<Prints>, after: Bytes },
     /// Read the records of these hash buckets in order, starting after the storage key `after`. If the flag `whole` is
     /// set, the read fails when it meets a damaged record.

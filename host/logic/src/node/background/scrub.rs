@@ -68,12 +68,14 @@ enum Action {
     Fetch { tag: Tag, owners: BTreeSet<NodeId>, key: Key },
     /// Compares a partition with each other owner, as soon as that owner is reachable.
     Compare(PartitionId),
-    /// Compare the partition with each other owner. Restart its running comparisons, which may already be past the
-    /// damaged records.
+    /// Compare the partition with each other owner. Restart any comparison of the partition that is already running,
+    /// because it may have passed the damaged records.
     CompareAgain(PartitionId),
-    /// This node has a damaged record in a partition that it no longer owns. Hand over and then delete the partition's
-    /// records in the keyspaces with replication factor `copies`. Partition moves can't find such a record, because
-    /// they rely on the digests, which omit damaged records.
+    /// This node has a damaged record in a partition that it no longer owns. Send the partition's records to its
+    /// owners, and then delete them. This covers the keyspaces whose replication factor is `copies`.
+    ///
+    /// Scrub must request this, because a partition move finds records through the anti-entropy digests, and those omit
+    /// damaged records.
     HandOver { partition: PartitionId, copies: u8 },
 }
 
@@ -93,8 +95,8 @@ struct Damaged {
     fetch_at: MonoUs,
 }
 
-/// A partition whose records may differ from what was written. Until it has been compared with all other owners, their
-/// versions replace local versions with the same dot.
+/// A partition in which scrub found corrupt records. Until anti-entropy has compared the partition with all other
+/// owners, a version from another owner overwrites the local version with the same dot.
 #[derive(Debug)]
 struct Distrust {
     buckets: BTreeSet<u16>,
@@ -104,18 +106,17 @@ struct Distrust {
     retry_at: MonoUs,
 }
 
-/// A record that was restored from other owners, but may be incomplete. A write that this node acknowledged may not
-/// have reached those owners yet. So this node serves the record only after another comparison with them.
-/// [`crate::replica::scrub`] marks such records on disk.
+/// A damaged record that was restored from the other owners, and may lack a write. This node may have acknowledged a
+/// write that had not reached those owners yet. So this node does not serve the record until it has compared the record
+/// with their copies again. [`crate::replica::scrub`] marks such records on disk.
 #[derive(Debug)]
 struct Restored {
     key: Key,
-    /// The earliest time to verify the restored record against the other owners. By then, all writes that were in
-    /// flight during the restore have ended. The value is [`MonoUs::MAX`] until this node knows which partitions it
-    /// owns.
+    /// The earliest time to check the restored record against the other owners' copies. Writes that were in flight
+    /// during the restore have ended by then. [`MonoUs::MAX`] until this node knows which partitions it owns.
     writes_end: MonoUs,
-    /// Whether the verification of the restored record has started. A comparison with the other owners verifies that
-    /// the record lacks no write.
+    /// Whether this node has started to compare the restored record with the other owners' copies. The comparison
+    /// ensures that the record lacks no write.
     is_compared: bool,
 }
 
@@ -227,8 +228,8 @@ impl Scrubber {
         self.distrusted.retain(|partition, _| owned.contains(partition));
         let stays = |restored: &Restored| owned.contains(&restored.key.place(state.partition_bits).partition);
         let gone = self.restored.iter().filter(|restored| !stays(restored));
-        // Stop verifying restored records of partitions that this node lost. If it regains one, it fetches all records
-        // again.
+        // This node no longer owns these partitions, so their restored records need no verification. If the node
+        // regains a partition, it fetches all of that partition's records again.
         self.complete.extend(gone.map(|restored| restored.key.clone()));
         self.restored.retain(stays);
         self.owned = owned;
@@ -274,8 +275,8 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // A `Trust` job marks restored records as verified on disk, and needs no retry if it fails. After a
-            // restart, this node merely compares those records with the other owners again.
+            // If the disk job that marks restored records as verified (`Trust`) fails, do not retry it. The only cost
+            // is that this node verifies those records again after a restart.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }
@@ -371,8 +372,8 @@ impl Scrubber {
 }
 
 impl Scrubber {
-    /// Starts to repair a corrupt bucket by comparing its partition with all other owners. Until the comparisons end,
-    /// the other owners' versions replace the local versions in that bucket.
+    /// Starts to repair a hash bucket that has corrupt records. Anti-entropy compares the bucket's partition with all
+    /// other owners. Until it is done, the other owners' versions overwrite the local versions in that bucket.
     fn distrust(&mut self, node: &NodeContext<'_>, place: Place) -> Action {
         let new = || Distrust { buckets: BTreeSet::new(), owners_left: BTreeSet::new(), retry_at: node.now.mono_us };
         let distrust = self.distrusted.entry(place.partition).or_insert_with(new);
@@ -382,8 +383,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Starts another attempt to repair a corrupt partition by comparing it with its other owners. The attempt covers
-    /// the owners that have not been compared yet. If none are left, the attempt covers all other owners again.
+    /// Starts or retries the repair of a corrupt partition, by comparing it with each other owner that is still
+    /// pending. If no owner is pending, starts a new round with all other owners.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;
@@ -396,8 +397,8 @@ impl Scrubber {
         }
     }
 
-    /// Marks a partition as intact after it was compared with all other owners. Restored records that waited for this
-    /// comparison then count as verified.
+    /// Marks a partition as free of corruption, after anti-entropy has compared it with all other owners. The
+    /// comparison also verifies the partition's restored records that were waiting for it.
     fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         self.distrusted.remove(&partition);
         let bits = node.state.partition_bits;

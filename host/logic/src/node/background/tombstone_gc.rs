@@ -30,14 +30,14 @@ const IN_PROGRESS: MonoUs = MonoUs::MAX;
 /// For this many recent epochs, the node remembers its hybrid logical clock at the start of the epoch.
 const ENTERED_KEPT: usize = 4;
 
-/// Why tombstone GC still waits for a node to drain. A node is drained once all its writes and hints from two or more
-/// epochs ago are gone.
+/// Why a node has not yet reported that it has no writes or hints left from an old epoch. Tombstone GC waits for this
+/// report. An epoch is old if it is at least two behind the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node started after the epoch that tombstone GC waits for. So the node does not know the highest timestamp
-    /// that it issued in that epoch, and can't report it.
+    /// Tombstone GC needs the highest timestamp that the node issued in an old epoch. The node's process started after
+    /// that epoch, so it does not know that timestamp.
     RecentlyStarted,
     /// The node still coordinates writes from the epoch that tombstone GC waits for, or from an earlier epoch.
     Writes,
@@ -54,10 +54,11 @@ pub enum Undrained {
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// The epoch that tombstone GC waits for this node to drain of writes and hints, and the cause of the delay.
-    /// `None`: tombstone GC is not waiting.
+    /// The old epoch from which this node may still have writes or hints, and why it has not reported them as finished.
+    /// Tombstone GC waits for that report. `None`: no report is due.
     pub undrained: Option<(Epoch, Undrained)>,
-    /// The number of partitions whose GC watermark waits for this node to compare them with their other owners.
+    /// The number of partitions that this node must compare with their other owners before their tombstones can be
+    /// purged.
     pub confirming: u32,
     /// Partitions that the node has not yet purged up to their GC watermark.
     pub purging: u32,
@@ -73,12 +74,13 @@ enum LoadState {
     Loaded,
 }
 
-/// The progress of this node's next report that it has no writes or hints left from an old epoch.
+/// The state of this node's next report to tombstone GC. The report says that the node has no writes or hints left from
+/// an old epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Drain {
     /// The node waits until the given time, and then checks whether any writes or hints from old epochs remain.
     Idle(MonoUs),
-    /// A disk job is searching for hints from an old epoch. Tombstone GC can pass that epoch only if none are left.
+    /// A disk job is searching for undelivered hints from an old epoch. Tombstone GC waits until none are left.
     Checking,
     /// The node has no unfinished writes and no hints at or below the given GC watermark. The node reports this in a
     /// Raft entry (`Drained`), which it proposes repeatedly until the entry is applied.
@@ -120,19 +122,20 @@ pub(crate) struct TombstoneGc {
     load_state: LoadState,
     /// The watermark up to which this node has purged each partition.
     purged: BTreeMap<PartitionId, Watermark>,
-    /// Epochs that refuse new writes, but may still have writes in the disk queue. Each entry has the id of the last
-    /// disk job that may write for the epoch.
+    /// The epochs for which this node refuses new writes, but may still have accepted writes in its disk queue. Each
+    /// epoch is paired with the last disk job that may hold such a write.
     closings: VecDeque<(Epoch, JobId)>,
     /// The latest epoch of which no member has writes or hints left, according to the cluster's Raft log.
     closed_in_log: Epoch,
     /// The latest epoch that this node has closed: all accepted writes of the epoch are finished, and new ones are
     /// refused.
     closed: Epoch,
-    /// The epoch in which this process started, as marked by the cluster's grant of its boot number (incarnation).
+    /// The epoch in which the cluster registered the start of this process, and assigned its incarnation.
     granted: Option<Epoch>,
     /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
     entered: VecDeque<(Epoch, Clocks)>,
-    /// This node's promise to tombstone GC: all new writes and all newly accepted hints will exceed this timestamp.
+    /// Every write that this node coordinates from now on, and every hint that it accepts, must have a later timestamp
+    /// than this. Tombstone GC relies on this bound.
     promised_clock: Hlc,
     drain: Drain,
     undrained_reason: Undrained,
@@ -147,10 +150,11 @@ pub(crate) struct TombstoneGc {
     /// its comparison is recorded in the cluster's Raft log.
     flushed: BTreeSet<PartitionId>,
     flushing: bool,
-    /// Whether tombstone GC waits for this node to report the deletion of its former partitions.
+    /// Whether this node must still report that it has deleted the partitions that it no longer owns. Tombstone GC
+    /// waits for that report.
     leftover: bool,
-    /// Partitions whose tombstones are due for a purge. Each value is the last disk job submitted before the
-    /// partition's GC watermark advanced. The purge waits for that job.
+    /// Partitions whose tombstones are due for a purge. Each purge first waits for the given disk job, which is the
+    /// last job that started before the partition's GC watermark advanced.
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
@@ -199,24 +203,25 @@ impl TombstoneGc {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
 
-    /// Forgets how far the tombstones of a partition were purged, after this node has deleted the partition. The
-    /// deletion has already removed the partition's GC watermark from disk.
+    /// Clears a partition's tombstone GC progress from memory, after this node has deleted the partition. The deletion
+    /// has already cleared it from disk.
     pub(crate) fn dropped(&mut self, partition: PartitionId) {
         self.purged.remove(&partition);
         self.purging.remove(&partition);
     }
 
-    /// This node's clocks at the moment when it left `epoch`, or later readings if that moment is no longer remembered.
+    /// The readings of this node's clocks when it left `epoch`. If those readings were already discarded, returns the
+    /// readings from a later epoch change.
     fn clocks_after(&self, epoch: Epoch) -> Option<Clocks> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clocks)| *clocks)
     }
 }
 
-/// The oldest epoch from which an operation may still write, or `None` if the operation writes nothing. Tombstone GC
-/// must wait for that epoch.
+/// The oldest epoch that an operation's write may belong to, or `None` if the operation writes nothing. Tombstone GC
+/// can't get past that epoch until the operation ends.
 ///
-/// A write in a causal keyspace counts for the epoch in which it began. Even with a new timestamp, the write keeps its
-/// dot and the CRDT states that it has read.
+/// In a causal keyspace, this is the epoch in which the write began, even if the write was restarted in a later epoch.
+/// The restarted write keeps its dot and the CRDT states that it has read.
 fn oldest_epoch(op: &Op) -> Option<Epoch> {
     match &op.kind {
         Kind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
@@ -246,9 +251,10 @@ impl Node {
         self.gc.load_state == LoadState::Loaded
     }
 
-    /// Whether this node must refuse a late copy of `version`. There are two reasons to refuse:
-    /// - All writes of the version's epoch are known to be on disk already.
-    /// - The version's timestamp comes from a clock that was set back.
+    /// Whether `version` is too old to store, because tombstone GC may have purged a later delete of its key. A version
+    /// is too old in two cases:
+    /// - Its epoch is at or below a GC watermark. All writes of such an epoch are already on disk.
+    /// - Its timestamp is at or below a GC watermark, as after a clock was set back. Causal keyspaces skip this check.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [self.state.closed(), self.gc.purged(partition)];
         watermarks
@@ -267,8 +273,8 @@ impl Node {
         self.gc.promised_clock.max(self.state.closed().clock)
     }
 
-    /// The epoch up to which this node has purged a partition's tombstones. `None` while the purge lags behind the GC
-    /// watermark. Anti-entropy must then wait before it compares the partition.
+    /// The epoch up to which this node has purged a partition's tombstones. `None` if the purge has not caught up with
+    /// the partition's GC watermark. Anti-entropy must not compare the partition until it has.
     pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
         let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
         let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
@@ -326,7 +332,8 @@ impl Node {
         }
     }
 
-    /// The epoch, if any, that this node must next report as drained: no writes or hints of that epoch are left.
+    /// The next epoch for which this node must report to tombstone GC that it has no writes or hints left. `None` if no
+    /// report is due.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
@@ -425,19 +432,21 @@ impl Node {
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
         }
-        // Tombstone GC decides by the reported wall clock which values have expired. Report the earlier of two readings
-        // that are an epoch apart. A clock that jumps ahead for less than an epoch then can't cause a premature purge.
+        // Tombstone GC uses the reported wall clock to decide which values have expired. So report the earlier of two
+        // times: the time now, and the time when this node left the watermark's epoch. If the clock jumps ahead for
+        // less than an epoch, one of the two is still correct, and no value is purged too early.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
         Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
 
-    /// Whether this node must now report to tombstone GC that it has deleted its former partitions. The report is a
-    /// `Rid` entry in the cluster's Raft log.
+    /// Whether this node must now report that it has deleted the partitions that it no longer owns. Tombstone GC waits
+    /// for this report, which is a `Rid` entry in the Raft log.
     fn gc_is_rid_due(&self) -> bool {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// Returns the reason, if any, why this process can never report that it has no writes or hints left from `epoch`.
+    /// Tombstone GC needs each node to report that it has no writes or hints left from `epoch`. Returns the reason if
+    /// this process can never make that report.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -461,7 +470,7 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // Raise the minimum timestamp of new hints first, and only then start the disk job that searches for old hints.
+        // Refuse new hints with old timestamps first, and only then start the disk job that searches for old hints.
         // Otherwise an old hint could arrive during the search and be missed.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
@@ -472,8 +481,9 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // The GC watermark that this node reports must be below the timestamps of all stored hints. Hints from
-                // later epochs count too, because a coordinator with a slow clock can give a hint a low timestamp.
+                // This node reports a timestamp up to which tombstones may be purged. Keep it below the timestamps of
+                // all stored hints. That includes hints from later epochs, because a coordinator with a slow clock
+                // issues low timestamps.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -498,8 +508,9 @@ impl Node {
     fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let watermark = self.state.watermark(partition);
         let horizon = self.state.horizon(watermark.epoch);
-        // A `horizon` lets a purge also cover expired values and causal keyspaces. The partition's first such purge
-        // scans all records, because earlier purges and earlier releases may have left the indexes incomplete.
+        // If `horizon` is set, the purge also removes expired values and the tombstones of causal keyspaces. Earlier
+        // purges and earlier releases may have left the on-disk indexes of those incomplete. So a partition's first
+        // purge with a `horizon` scans all records instead of the indexes.
         let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
         let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
         let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();

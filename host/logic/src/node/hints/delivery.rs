@@ -14,8 +14,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether the hints for `owner` can be delivered now. If `owner` has left the cluster, the hints that counted
-    /// towards a sloppy quorum go to the current owners of their keys.
+    /// Whether the hints for `owner` can be delivered now. If `owner` has left the cluster, only the hints that counted
+    /// towards a sloppy quorum are deliverable. They go to the current owners of their keys.
     fn is_deliverable(&self, owner: NodeId, pending: &HintCount) -> bool {
         if self.state.members.contains_key(&owner) {
             pending.count > 0 && self.is_linked(owner)
@@ -41,8 +41,9 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // The hint's target no longer owns the partition. Drop the hint unless it counted towards a quorum. Other
-        // owners stored the write, and the new owner has copied their data.
+        // The owner that missed the write no longer owns the partition. Drop an ordinary hint: other owners stored the
+        // write, and the new owner has copied it from them. A hint that counted towards a sloppy quorum goes to a
+        // current owner instead.
         if !hint.counted {
             return None;
         }

@@ -73,7 +73,7 @@ impl Node {
         Ok((Spread { zones_min, zones }, ids[owners.len()..].to_vec()))
     }
 
-    /// Sends a sloppy write to as many fallback nodes as its quorum lacks.
+    /// Sends a sloppy write to fallback nodes: one for each acknowledgement that the write needs to reach its quorum.
     pub(crate) fn call_fallbacks(&mut self, step: &mut Step<'_>, tag: Tag) {
         let is_open = |op: &&Op| op.waiter != Waiter::Replied;
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag).filter(is_open) else { return };
@@ -129,8 +129,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Tombstone GC sets a minimum timestamp for hints. After a start, this node does not know that minimum
-            // until the node has registered with the cluster. Refuse hints until then.
+            // Tombstone GC requires each new hint to exceed a minimum timestamp. A restarted node learns that minimum
+            // only when it has registered with the cluster, so it refuses hints until then.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }

@@ -84,7 +84,8 @@ impl Node {
         }
         let living = self.state.members.keys().copied().filter(|node| self.state.has_living(*node));
         let nodes: Vec<NodeId> = living.filter(|node| !self.supports(*node, level)).collect();
-        // If all members support the required feature level, the cluster is about to enable it. So answer `Busy`.
+        // If all members run a release that supports the feature, the cluster is about to enable it. Answer `Busy`, so
+        // that the client retries.
         let soon = OpError::Busy { operations: self.operations() as u64 };
         Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
     }

@@ -1,23 +1,22 @@
 //! Deduplicates retries of operations on data types (CRDTs), whichever node coordinates them.
 //!
-//! An operation that is applied twice counts twice. So each replica stores a *receipt*, the id of the operation,
-//! together with the resulting state ([`crate::index::receipt`]). Before a coordinator applies a retry, it asks all
-//! replicas of the key for a receipt. If one replica has it, the coordinator only replicates the resulting state again.
-//! If no replica has it, the coordinator applies the operation.
+//! An operation such as an increment must not be applied twice. So each replica stores a *receipt*, the id of the
+//! operation, together with the resulting state ([`crate::index::receipt`]). Before a coordinator applies a retry, it
+//! asks all replicas of the key for a receipt. If one replica has it, the coordinator only replicates the resulting
+//! state again. If no replica has it, the coordinator applies the operation. If a replica does not answer and no other
+//! replica has a receipt, the retry waits until its deadline.
 //!
-//! A replica without a receipt also promises not to apply an earlier attempt, which may still be in a queue. The
-//! promise is a *claim*: the timestamp of the latest attempt that asked. An attempt with an earlier timestamp ends
-//! without a change. So only one of several concurrent retries is applied.
+//! An earlier attempt may still be waiting in a queue. So each retry sends a fencing timestamp (a *claim*) with its
+//! question. A replica remembers the latest claim, and rejects attempts with an earlier timestamp. So only one of
+//! several concurrent retries is applied.
 //!
-//! If a replica does not answer and no other replica has a receipt, the retry waits until its deadline.
+//! A retry does not wait for a replica that gossip declared dead before the operation was created. The creation time
+//! comes from the request id, if that is a UUIDv7. But such a replica may only be partitioned or paused, and may still
+//! receive an attempt. So after a pause or a reconnect, a node checks its waiting operations for duplicates too.
 //!
-//! A request id that is a UUIDv7 contains its creation time. The retry does not wait for a replica that gossip declared
-//! dead before that time. Such a replica may only be partitioned or paused, and still receive an attempt. So after a
-//! pause or a reconnect, a node treats its waiting operations as retries.
-//!
-//! States move with a partition, but receipts do not. So after a ring change the coordinator asks all members, for as
-//! long as receipts are kept: a former owner may have applied the operation. The receipts of a removed member are lost.
-//! For operations older than the removal, that member counts as a replica that does not answer.
+//! When a partition moves, its receipts stay on the former owner. So after a ring change the coordinator asks all
+//! members, until those receipts expire. The receipts of a removed member are lost. A retry of an operation from before
+//! the removal treats that member as a replica that does not answer.
 
 use crate::cluster::{Keyspace, RingDigest, State};
 use crate::coordinator::retry::RequestId;
@@ -44,8 +43,7 @@ const PAUSE_US: MonoUs = 1_500_000;
 /// After a process pause, the node treats all CRDT operations as possible retries for this long. An operation may have
 /// waited in a socket buffer during the pause.
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
-/// The interval at which a coordinator repeats its question to a replica: whether the replica has already applied a
-/// retried CRDT operation.
+/// How often a coordinator asks a replica again whether it has already applied a retried CRDT operation.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
 /// The maximum number of rounds in which a retry tries to fence off other attempts of its operation. A round fails if a
 /// concurrent retry has a later fencing timestamp.
@@ -71,7 +69,8 @@ pub(crate) struct DedupOp {
 /// The result of asking the replicas about the earlier attempts of an operation.
 #[derive(Clone, Debug)]
 pub(crate) struct DedupResult {
-    /// The fencing timestamp of the retry. The replicas have promised to apply no attempt with an earlier timestamp.
+    /// The timestamp with which this retry fenced off the operation's earlier attempts. The replicas have promised to
+    /// apply no attempt with an earlier timestamp.
     pub(crate) claim: Hlc,
     /// The result of an earlier attempt: the dot of the version that it produced, and the current record of the replica
     /// that applied it. `None` if no replica has applied the operation.
@@ -82,9 +81,10 @@ pub(crate) struct DedupResult {
 
 /// This replica's state for deduplicating CRDT operations.
 ///
-/// Each operation has a fencing timestamp (*claim*), which blocks its older attempts. The number of claims is bounded,
-/// and the oldest claim is evicted first. The state also tracks the last ring change, and the unreachable or removed
-/// members.
+/// For each retried operation, it holds the fencing timestamp (*claim*) of the latest attempt. The replica rejects
+/// attempts with an earlier timestamp. When the table is full, the oldest claim is evicted.
+///
+/// It also records when the ring last changed, and which members are unreachable or were removed.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
@@ -97,7 +97,8 @@ pub(crate) struct Claims {
     away: BTreeMap<NodeId, MonoUs>,
     /// The time of the last timer tick, to detect a pause of this process.
     last_tick: MonoUs,
-    /// After a pause of this process, all CRDT operations are treated as retries until this time.
+    /// Until this time, the node checks every CRDT operation for duplicates. It is set after this process was paused,
+    /// because a client may have retried the operation on another node during the pause.
     dedup_until: MonoUs,
     /// When this node last connected to any peer.
     linked: MonoUs,
@@ -157,8 +158,8 @@ impl Node {
     /// Records when members were removed and when the ring changed. These times determine which nodes may have applied
     /// an earlier attempt of a retried operation.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup the previous cluster state is empty, so every removed member seems newly removed. Skip the members
-        // that left more than `KEPT_MS` ago, because retries are deduplicated only for that long.
+        // At startup there is no previous cluster state, so every member that was ever removed looks newly removed.
+        // Skip those that left more than `KEPT_MS` ago: retries are deduplicated only for that long.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -187,9 +188,9 @@ impl Node {
         }
     }
 
-    /// Records when a peer reconnected. Until then this node may have seemed dead, so clients may have retried their
-    /// CRDT operations on other nodes. Operations that started before the reconnect are therefore checked for
-    /// duplicates.
+    /// Records the time at which a peer reconnected. Before the reconnect, this node may have seemed dead, and clients
+    /// may have retried their CRDT operations on other nodes. So the node checks each CRDT operation that started
+    /// before this time for duplicates.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
@@ -210,9 +211,9 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // The operation's creation time comes from the client's clock. A replica's failure time comes from a node's
-        // clock. So compare the two times with a margin of twice the maximum clock skew. The margin covers skew between
-        // nodes, and between a node and the client.
+        // A replica that failed before the client created the operation can't have applied it. The two times come from
+        // different clocks, so compare them with a margin of twice the maximum clock skew: once for skew between nodes,
+        // and once for skew between a node and the client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -284,7 +285,8 @@ impl Node {
         let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
         self.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
-        // Query the local replica last, because it answers at once, and that answer may end the deduplication round.
+        // Ask this node's own replica last. It may answer at once, and that answer may end the operation before the
+        // other replicas were asked.
         let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
         replicas.sort_by_key(|replica| *replica == self.me);
         for replica in replicas {
@@ -303,8 +305,8 @@ impl Node {
         }
     }
 
-    /// Fences off earlier attempts of an operation, and looks up whether this replica has applied one. The lookup is a
-    /// write job, so it runs after all queued writes.
+    /// Makes this replica reject earlier attempts of a CRDT operation, and looks up whether it has already applied one.
+    /// The lookup goes through the write queue, so it sees all writes that were queued before it.
     fn dedup_local(
         &mut self,
         step: &mut Step<'_>,

@@ -37,8 +37,8 @@ impl Node {
         self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
     }
 
-    /// Starts a client request that has passed validation. After `Ok`, the caller must not reply: the reply was already
-    /// sent, or a running operation will send it.
+    /// Starts a client request that has passed validation. If this returns `Ok`, the caller must not reply to the
+    /// client. Either the reply was already sent, or a running operation will send it.
     fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
         let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;

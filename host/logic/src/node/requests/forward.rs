@@ -40,8 +40,8 @@ impl Node {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
         let fit = |owner: &&NodeId| self.is_linked(**owner) && !tried.contains(owner) && self.supports(**owner, level);
-        // Send a watch request to the owner that served the client's previous one. Any other owner would have to rescan
-        // the watched keys.
+        // Send a watch request to the owner that served the client's previous watch request. Any other owner would have
+        // to rescan the watched keys.
         let followed = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
             _ => None,

@@ -36,8 +36,8 @@ impl Node {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
             Kind::Write { op, .. } => {
-                // Wait for late acknowledgements only if at least one pending owner is connected. An owner that
-                // reconnects during the wait also gets the write.
+                // Wait for late acknowledgements only if an owner that has not answered is connected. If a disconnected
+                // owner reconnects during the wait, it gets the write too.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
                 // Keep the write operation while the local store is allocating the write's dot. Hints and retries need
@@ -54,8 +54,8 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.lingering >= self.limits.lingering_max
             || self.lingering_bytes + bytes > self.limits.lingering_bytes_max;
-        // Ignore the limit on waiting operations for a CRDT operation that the local store is still applying. If the
-        // node forgot the operation, a retry would apply it twice.
+        // Always keep a CRDT operation that the local store is still applying, even if too many operations are kept
+        // already. If the node forgot the operation, a retry would apply it a second time.
         let must = matches!(&op.kind, Kind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
         self.read_repair(step, tag, ending);
         if must || stays && !full {

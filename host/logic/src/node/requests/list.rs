@@ -228,7 +228,8 @@ impl Node {
     }
 }
 
-/// The plugin's input for one key of a range or a scan. `None` if the key's versions can be returned as they are.
+/// Builds the plugin's input for one key in the results of a range or a scan. `None` if the key needs no plugin call,
+/// and its versions go to the client unchanged.
 fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<PluginInput> {
     if versions.iter().all(Version::is_tombstone) {
         return None;

@@ -39,8 +39,8 @@ impl Node {
         }
     }
 
-    /// Handles a lost connection to a peer, which loses the answers in flight. Reads and sloppy writes turn to other
-    /// nodes. The outcome of a forwarded write is unknown.
+    /// Handles a lost connection to a peer: the peer's pending answers will not arrive. Reads and sloppy writes ask
+    /// other nodes instead. A write that was forwarded to the peer has an unknown outcome.
     pub(crate) fn link_lost(&mut self, step: &mut Step<'_>, peer: NodeId) {
         let tags: Vec<Tag> = self.ops.keys().copied().collect();
         for tag in tags {
@@ -114,8 +114,8 @@ impl Node {
         self.ops.insert(tag, op);
     }
 
-    /// Records how much memory an operation uses. Returns false if the total of all operations exceeds the node's
-    /// limit. A single running operation may exceed the limit.
+    /// Records how much memory an operation uses. Returns false if all operations together now exceed the node's memory
+    /// limit. An operation that runs alone may exceed the limit.
     pub(crate) fn reserve_bytes(&mut self, tag: Tag, bytes: usize) -> bool {
         let Some(op) = self.ops.get_mut(&tag) else { return true };
         self.ops_bytes = self.ops_bytes - op.bytes + bytes;

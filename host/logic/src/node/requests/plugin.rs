@@ -1,15 +1,16 @@
-//! Coordinates requests that need the keyspace's plugin: operations on data types, views, and reads that merge values.
+//! Coordinates requests that need the keyspace's plugin: CRDT operations, CRDT queries (views), and reads whose
+//! siblings a resolver merges.
 //!
-//! Each request starts with a read of R owners. An operation is applied to the versions of that read and to this node's
-//! own record. The read contains all acknowledged writes, so a removal covers elements that were added through any
-//! node. The local record contains all earlier operations of this node.
+//! Each request starts with a read of R owners. A CRDT operation is applied to the merge of that read and this node's
+//! own record. The read supplies all acknowledged writes, so removing an element from a set works whichever node added
+//! it. The local record supplies all operations that this node applied earlier.
 //!
 //! No plugin runs in this module, because a call may be slow. The writer thread applies operations
-//! ([`crate::replica`]). Calls for readers go through [`Job::Plugin`].
+//! ([`crate::replica`]). Plugin calls for reads run as a [`Job::Plugin`].
 //!
-//! If a read-time resolver fails, the reader gets the siblings. If a write-time resolver times out or has no capacity,
-//! the read fails instead. Clients of such a keyspace expect one value, and could see a value that was concurrently
-//! deleted.
+//! A resolver merges siblings either on each read or on each write. If the first kind fails, the client gets the
+//! unmerged siblings. If the second kind times out or has no capacity during a read, the read fails. Its clients expect
+//! one value, and the unmerged siblings could show them a value that was concurrently deleted.
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
@@ -52,8 +53,8 @@ pub(crate) enum PluginCall {
     Merge,
     /// The data type plugin answers this query of a client.
     View(Bytes),
-    /// The local store applies this action to the key's CRDT state. For a retry, the second field tells whether a
-    /// replica has applied an earlier attempt.
+    /// A CRDT operation, which the local store applies to the key's state. For a retry, the second field tells whether
+    /// a replica has already applied an earlier attempt.
     Apply(ApplyAction, Option<DedupResult>),
 }
 
@@ -141,12 +142,12 @@ impl Node {
         }
     }
 
-    /// Turns an operation on a data type into a write, after its quorum read.
+    /// Starts the write of a CRDT operation, once the quorum read has returned the key's current state.
     fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, action: ApplyAction, input: ApplyInput) {
         let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else { return };
         let PluginOp { request, key, begun, .. } = op;
-        // Check again for duplicates. If this node stalled during the quorum read, a retry may have run on another
-        // node.
+        // Check again whether this CRDT operation is a duplicate. If this node stalled during the quorum read, the
+        // client may have retried the operation on another node.
         let retry = self.needs_dedup(step, &request, (&key, &action), begun);
         let started = match retry.filter(|id| input.dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
             Some(id) => self.start_dedup(step, (waiter, deadline), request, (key, action), id),
@@ -257,14 +258,17 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
-        // Return no "outcome unknown" error if the client marked the request as a retry. Every node deduplicates such a
-        // request, so the client may safely try another node.
+        // If the client marked the request as a retry, every node checks it for duplicates. The client can then safely
+        // try another node, so it needs no "outcome unknown" error.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Returns this node's role in an earlier attempt of a CRDT operation: forwarder or coordinator. Returns `None` if
-    /// this node saw no earlier attempt, or coordinated it and still owns the key.
+    /// Returns what this node did with an earlier attempt of a CRDT operation: it forwarded the attempt, or coordinated
+    /// it.
+    ///
+    /// Returns `None` if this node saw no earlier attempt. Also returns `None` if this node coordinated the attempt and
+    /// still owns the key.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
@@ -322,7 +326,7 @@ pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
 
 /// Where an earlier attempt of an operation ran.
 pub(crate) enum EarlierAttempt {
-    /// This node forwarded the operation's earlier attempt to an owner.
+    /// This node forwarded an earlier attempt of the retried operation to an owner of the key.
     Forwarded,
     /// This node coordinated an earlier attempt of the operation, but has since stopped being an owner of the key.
     Here,

@@ -27,11 +27,12 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the minimum timestamp that a read with a session token must find. This is `timestamp_min`, the latest
-    /// timestamp that the session has seen.
+    /// Returns the minimum timestamp that a read with a session token must find. Normally this is `timestamp_min`, the
+    /// latest timestamp that the session has seen.
     ///
-    /// Returns zero (no minimum) if `timestamp_min` is at or below the tombstone GC watermark. All owners have the
-    /// writes up to that watermark. Also, the session may have seen a tombstone that has since been purged.
+    /// Returns zero (no minimum) if `timestamp_min` is at or below the tombstone GC watermark. All owners have every
+    /// write up to that watermark, so no check is needed. The check could also never pass if the session saw a
+    /// tombstone that has since been purged.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min
@@ -107,8 +108,8 @@ impl Node {
             return;
         }
         if let ReadOutcome::StaleEpoch { current } = outcome {
-            // An owner is in a later epoch, but the read keeps running. Owners that are still in this node's epoch may
-            // complete the quorum.
+            // If this owner is in a later epoch, restart the read once this node reaches that epoch. Keep the read
+            // running until then, because owners in this node's epoch may still complete the quorum.
             if current > self.state.epoch {
                 self.awaiting_epoch.insert(tag, current);
             } else {

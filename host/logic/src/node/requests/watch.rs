@@ -1,11 +1,11 @@
 //! Serves watches: long polls by which clients follow changes of keys ([`crate::protocol::watch`]).
 //!
-//! A watcher follows one owner of a partition. That owner finds changed keys in its change log and reads them from its
-//! own store, so the versions of a key arrive in order.
+//! A watcher polls one owner of a partition. That owner keeps an in-memory log of recently changed keys. It reads those
+//! keys from its own store, so the watcher gets the versions of a key in order.
 //!
-//! If the log lacks entries, the owner *replays*: it reads all watched keys from a quorum, and stores the missing
-//! versions. The watcher's cursor holds a tombstone GC watermark, and a replay returns only versions newer than that
-//! watermark.
+//! If the log does not reach back to the watcher's cursor, the owner rescans the watched keys (a *replay*). It reads
+//! them from a quorum, and stores the versions that it lacks. The cursor also holds a tombstone GC watermark, up to
+//! which the watcher has all versions. A replay returns only newer versions.
 
 mod log;
 
@@ -124,8 +124,8 @@ impl Node {
         is_admitted && store_works && assigned.read.contains(&self.me) && reached >= usize::from(assigned.r)
     }
 
-    /// A watcher's position in this node's change log. `None` if the watcher's cursor is from another node, or from
-    /// before this node restarted.
+    /// The sequence number up to which a watcher has read this node's change log. `None` if the watcher's cursor is
+    /// from another node, or from before this node restarted.
     fn position(&self, cursor: &Cursor) -> Option<u64> {
         let is_ours = |source: &Source| source.node == self.me && source.incarnation == self.incarnation;
         cursor.source.filter(is_ours).map(|source| source.position)
@@ -180,8 +180,8 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Starts or continues a rescan of all watched keys (a *replay*). The rescan survives an overflow of the change
-    /// log, so a slow watcher still makes progress.
+    /// Starts or continues a rescan of all watched keys. A rescan continues even if the change log evicts entries that
+    /// the watcher has not read. So a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
@@ -200,8 +200,8 @@ impl Node {
         }
     }
 
-    /// Stores locally the versions that a watch's rescan found only on other owners. Otherwise an older, delayed write
-    /// could later be stored here, and the watcher would see the key go back in time.
+    /// Copies to the local store the versions that a watch's quorum read found only on other owners. Without the copy,
+    /// this node could later store an older, delayed write, and send it to a watcher that has seen the newer version.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -216,8 +216,9 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // A version older than the tombstone GC watermark may have been deleted, so only anti-entropy may copy it.
-            // Answer `Busy`, so that the watcher retries until anti-entropy has run.
+            // A version below the tombstone GC watermark may have been deleted, and its tombstone purged. Copying it
+            // here could resurrect it, so leave it to anti-entropy. Answer `Busy`, so that the watcher retries until
+            // anti-entropy has run.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -225,8 +226,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Each missing version is stored by a separate write. Only the last write deletes the superseded versions,
-            // because they must stay until all their replacements are stored.
+            // Each missing version is stored by a separate write. The local versions that they supersede must stay
+            // until all of them are stored. So only the last write deletes the superseded versions.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }

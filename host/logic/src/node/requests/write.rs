@@ -28,7 +28,7 @@ use bytes::Bytes;
 pub(crate) enum Update {
     Put(Bytes),
     Delete,
-    /// A write to a data type, with the quorum read that it starts from.
+    /// A CRDT operation, and the result of the quorum read to which it is applied.
     Apply(ApplyAction, ApplyInput),
 }
 
@@ -52,8 +52,8 @@ impl ApplyInput {
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
             apply.action = ApplyAction::Rewrite(dot);
-            // Merge the result of the quorum read with the record of the replica that applied the earlier attempt. A
-            // version is dropped if the read or the record has superseded it.
+            // A replica has applied an earlier attempt, and has sent its record. Merge that record with the versions of
+            // the quorum read. Drop each version that the other side has superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -114,7 +114,8 @@ impl Node {
         (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         (op.began, op.is_operation) = (began, matches!(request.operation, Operation::Apply { .. }));
-        // Record the request id only after all checks. A rejected request would leave the id marked as in progress.
+        // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
+        // leave its id marked.
         if let Some(id) = request.request_id {
             match if claim.is_some() {
                 self.request_ids.resume(id, write_hash)
@@ -140,7 +141,8 @@ impl Node {
         Ok(())
     }
 
-    /// Describes a write to a data type for the local store, without the result of its quorum read.
+    /// Builds the instruction with which the local store applies a CRDT operation. The versions from the quorum read
+    /// are added later.
     fn new_apply(&self, now: Now, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
         Apply {
             connection: request.connection,
@@ -151,7 +153,8 @@ impl Node {
         }
     }
 
-    /// The error for a CRDT operation if this node lost the key's partition during the operation's quorum read.
+    /// Builds the error for a CRDT operation that can't continue, because this node stopped owning the key during the
+    /// operation's quorum read.
     fn lost_partition(&self, request: &Request) -> OpError {
         if request.request_id.is_some_and(|id| self.request_ids.contains(id)) {
             return self.unknown_outcome(request);
@@ -159,8 +162,8 @@ impl Node {
         OpError::NoDot { refused: Refused::NotOwner.to_string() }
     }
 
-    /// Makes a retried write take effect only once, by reusing the version of the earlier attempt. That attempt ended
-    /// with an unknown outcome.
+    /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
+    /// so that the write takes effect only once.
     fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
         if op.policy.typed() {
@@ -168,8 +171,8 @@ impl Node {
                 apply.action = ApplyAction::Rewrite(dot);
             }
         } else if op.policy.causal && op.superseded.covers(dot) {
-            // The client has already read the version that the earlier attempt wrote. So this write is a new write that
-            // overwrites that version, and must not reuse its dot.
+            // The client's causal context covers the earlier attempt, so the client has read that version and now
+            // overwrites it. This is a new write, and must not reuse the earlier dot.
         } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
             op.supersede_skipped(skipped);
@@ -212,8 +215,8 @@ impl Node {
 
     /// Sends a write to all owners that have not answered, or only to the given owner.
     ///
-    /// A version that lacks its dot goes only to the local store, which allocates the dot. That local write is never
-    /// repeated.
+    /// If the version has no dot yet, the write goes only to the local store, which allocates the dot. A resend skips
+    /// such a write.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
@@ -234,8 +237,9 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // After the reply to the client, send the write as a repair. An owner accepts a repair even if the owner has a
-        // newer version. This is safe, because the write is already ordered after all previously acknowledged writes.
+        // Once the client has its reply, send the write as a repair, which an owner does not refuse for having a newer
+        // version. That check only ensures that a write's timestamp exceeds those of all earlier acknowledged writes.
+        // After the reply, the check is no longer needed.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -256,7 +260,8 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // Handle the local store's refusal last. It may end the operation, and the peers must get the write first.
+        // If the local store is too busy for the write, count its refusal only now, after the write was sent to the
+        // peers. The refusal may end the operation, and the peers would then never get the write.
         if refused {
             self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
@@ -306,9 +311,10 @@ impl Node {
     /// Restarts a write in the current epoch, with a timestamp greater than `above`. Late answers to the earlier
     /// attempt are ignored.
     ///
-    /// The version normally gets a new dot, and supersedes the earlier attempt by its timestamp. In a causal keyspace
-    /// the version keeps its dot, because a client may already have overwritten the earlier attempt. A new dot would
-    /// resurrect the overwritten value.
+    /// The version normally gets a new dot, and its later timestamp makes it win over the earlier attempt.
+    ///
+    /// In a causal keyspace the version keeps its dot. A client may already have read and overwritten the earlier
+    /// attempt. With a new dot, the overwritten value would come back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
@@ -316,12 +322,13 @@ impl Node {
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
-            // The keyspace was dropped, so no stored copy of this write survives. Report a definite failure, not an
-            // unknown outcome.
+            // The keyspace was dropped, so any copy of this write that an owner stored is deleted too. Report a
+            // definite failure, not an unknown outcome.
             Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }
-            // Report every error as an unknown outcome, because owners may have stored the earlier attempt.
+            // Owners may have stored the earlier attempt of this write. So report an unknown outcome, whatever the
+            // error is.
             _ if !op.lacks_dot() || op.is_already_applied() => return self.finish(step, tag, Err(op.timed_out())),
             Ok(_) => return self.finish(step, tag, Err(OpError::NoDot { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),
@@ -329,7 +336,8 @@ impl Node {
         let Some(mut taken) = self.remove_op(tag) else { return };
         let Kind::Write { op, .. } = &mut taken.kind else { return };
         let Version { value, expires_ms, .. } = op.version.clone();
-        // The new timestamp must also exceed that of the previous attempt, which may be ahead of this node's clock.
+        // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of this
+        // node's clock.
         let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
             (version.dot, version.lineage) = (op.version.dot, op.version.lineage);

@@ -105,7 +105,8 @@ fn values_of_reads_in_flight_are_bounded_in_bytes() {
     assert!(solo.is_idle());
 }
 
-/// A TTL requires the last-write-wins resolver. Another resolver could prefer an expired value to a later write.
+/// A TTL requires the last-write-wins resolver. Another resolver could let a value that has expired win over a later
+/// write.
 #[test]
 fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
     let mut state = formed(3, (3, 2, 2));

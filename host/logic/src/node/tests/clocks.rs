@@ -104,7 +104,8 @@ fn each_attempt_of_a_write_has_a_later_timestamp_than_the_previous_one() {
     let mut solo = Solo::member(1, &state);
     let request = Request { request_id: Some(7), ..put("k") };
     let out = solo.submit(request.clone());
-    // An owner reports a timestamp so far in the future that this node's clock does not advance to it.
+    // An owner refuses the write, and reports a stored timestamp far in the future. This node does not advance its
+    // clock that far.
     let latest = timestamp(2 * AHEAD_MAX_MS);
     let first = solo.written(N2, tag(&out), WriteOutcome::StaleTimestamp { latest });
     solo.written(N2, tag(&first), WriteOutcome::StaleEpoch { current: Epoch(4) });

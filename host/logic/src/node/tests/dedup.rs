@@ -92,8 +92,8 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
-    // Node 3 has reported that it applied the operation. The quorum read that follows reaches only the two other
-    // owners, which have no record.
+    // Node 3 has reported that it applied the operation. The retry then does a quorum read, which only the two other
+    // owners answer. Neither of them has a record of the key.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -183,8 +183,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Submits a retry of a data type operation that no member has applied. The time in the request id is `made_ms` after
-/// the start of the test. Returns the error, or `None` if the retry proceeds.
+/// Submits a retry of a CRDT operation that no member has applied. According to its request id, the client created the
+/// operation `made_ms` after the start of the test. Returns the error, or `None` if the retry proceeds.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });

@@ -117,8 +117,8 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
     assert_eq!(solo.node.stats().forks, 2);
-    // A node that starts in epoch 2 does not know the ring of epoch 1. That node answers a read from epoch 1 with
-    // `StaleEpoch`, and does not count a ring mismatch.
+    // A node that starts in epoch 2 never saw the ring of epoch 1, so it can't check a request's ring from that epoch.
+    // It answers `StaleEpoch`, and does not count a ring mismatch.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.stats().forks, 0);
@@ -150,7 +150,7 @@ fn queued_large_values_are_bounded_in_bytes() {
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
     solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
-    // The owner queues a write from an epoch that the owner has not reached yet. The values of such queued writes count
+    // An owner queues writes from a later epoch until it reaches that epoch. The values of the queued writes count
     // towards the memory limit.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
@@ -167,8 +167,8 @@ fn an_owner_with_a_full_disk_queue_answers_busy() {
     assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
 }
 
-/// A node that is gaining a partition answers "no record" until it has fetched the partition. Scrub must not conclude
-/// from that answer that a damaged record's key is absent.
+/// A new owner answers "no record" for every key until it has fetched the partition. Scrub must not trust that answer,
+/// and replace a damaged record with an empty one.
 #[test]
 fn scrub_does_not_restore_an_empty_record_from_a_future_owner() {
     let mut state = formed(1, (1, 1, 1));

@@ -76,8 +76,8 @@ fn a_fallback_node_counts_towards_w_and_the_answer_reports_it() {
     assert!([x, y].contains(&fallback) && [b, c].contains(&owner));
     assert_eq!(reply(&solo.store_local(&out)), None);
     assert_eq!(acks(&solo.written(fallback, tag, STORED)), (1, 1));
-    // Two owners are down. A fallback node's hint for one of these owners completes the quorum. The coordinator stores
-    // the hint for the other owner itself, and does not count that hint towards W.
+    // Two owners are down. A fallback node stores a hint for one of them, which completes the quorum. The coordinator
+    // then stores an ordinary hint for the second owner. That hint does not count towards W.
     let pending: Vec<NodeId> = solo.node.hints().map(|(owner, _)| owner).collect();
     assert_eq!(pending, [b, c].into_iter().filter(|o| *o != owner).collect::<Vec<_>>());
 }

@@ -58,8 +58,8 @@ impl Solo {
     pub(super) fn feed(&mut self, input: Input) -> Vec<Effect> {
         let mut out = Vec::new();
         self.node.step(self.now, input, &self.rules, &mut out);
-        // The node starts a disk job to load how far tombstones were purged. Answer that job at once: nothing was
-        // purged.
+        // The node asks its disk up to which watermark each partition's tombstones were purged. Answer at once that no
+        // partition was ever purged.
         let watermark_job = |effect: &Effect| match effect {
             Effect::Disk(Job::Gc(GcJob { job, work: GcWork::Watermarks })) => Some(*job),
             _ => None,

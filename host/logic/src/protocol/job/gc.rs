@@ -33,18 +33,19 @@ pub enum GcWork {
     Receipts { now_ms: u64, after: Bytes },
 }
 
-/// One bounded step of purging the tombstones and expired values of a partition.
+/// The arguments of a disk job that purges one batch of a partition's tombstones and expired values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Purge {
     pub partition: PartitionId,
     /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
     /// same writes up to the watermark.
     pub watermark: Watermark,
-    /// The limits of the purge: a time for expired values, and an epoch for the tombstones of causal keyspaces. `None`:
-    /// purge only last-write-wins tombstones, as earlier releases did.
+    /// Extends the purge to values that expired before a given time, and to tombstones of causal keyspaces up to a
+    /// given epoch. `None`: purge only last-write-wins tombstones, as earlier releases do.
     pub horizon: Option<Horizon>,
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
-    /// Scan all records, because the partition's indexes of tombstones and expiring values may be incomplete.
+    /// Whether the purge must scan all records of the partition. Set if the indexes of tombstones and of expiring
+    /// values may be incomplete.
     pub whole: bool,
     /// The purge of tombstones resumes after this key. If the key is empty, the purge starts at the beginning.
     pub after: Bytes,
@@ -61,7 +62,8 @@ pub enum GcOutcome {
         /// The earliest timestamp among the hints that are still stored.
         least: Option<Hlc>,
     },
-    /// A hint from the requested epoch or earlier is still stored. The field is the owner that must receive the hint.
+    /// This node still stores an undelivered hint from the epoch that tombstone GC asked about, or from an earlier one.
+    /// The field is the owner that the hint is addressed to.
     HintPending(NodeId),
     Flushed,
     Purged {

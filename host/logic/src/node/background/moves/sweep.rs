@@ -29,8 +29,9 @@ impl Sweep {
 }
 
 impl Node {
-    /// If a keyspace was dropped, schedules the deletion of its records, and a Raft entry that acknowledges the drop.
-    /// After a restart, keyspaces that were dropped earlier are cleaned up again, as their records may remain on disk.
+    /// If a keyspace was dropped, schedules two things: deleting the keyspace's local records, and acknowledging the
+    /// drop in the Raft log. After a restart, the deletion runs again for all dropped keyspaces, as their records may
+    /// remain on disk.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {

@@ -43,7 +43,8 @@ fn growing_within(limits: &Limits) -> TestCluster {
     cluster
 }
 
-/// How long nodes keep a partition after handing it over, in these tests. A ring change finishes well within this time.
+/// How long a former owner keeps its copy of a partition that has moved, in these tests. A ring change finishes well
+/// within this time.
 const KEPT_MS: u64 = 60_000;
 
 /// Four nodes, of which three still retain the partitions that moved to the fourth.
@@ -96,8 +97,8 @@ fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     check_everything_is_where_it_belongs(&cluster);
 }
 
-/// A storage engine rewrites the data next to deleted keys. If partitions are dropped in key order, the engine rewrites
-/// each part of the disk only once.
+/// To free the space of deleted keys, a storage engine rewrites the live data that is stored next to them. If a node
+/// deletes its partitions in key order, the engine rewrites each part of the disk only once.
 #[test]
 fn a_node_drops_partitions_one_at_a_time_in_key_order() {
     let mut cluster = growing();
@@ -191,9 +192,10 @@ fn write_alone(cluster: &TestCluster, key: &Key, at: u64) {
     assert_eq!(merge_writes(cluster.disk(4).ports(&FakeResolver::Work), &jobs).0, [WriteOutcome::Stored]);
 }
 
-/// Returns a cluster in which node 4 has started to drop its records of the keyspace [`FIRST`], whose replication
-/// factor was lowered. Also returns keys of the keyspace [`LWW`] that node 4 still owns in the same partitions. Drop
-/// jobs complete only when the test calls [`complete_drops`].
+/// Lowers the replication factor of the keyspace [`FIRST`], so that node 4 starts to delete its records of that
+/// keyspace. The deletions finish only when the test calls [`complete_drops`].
+///
+/// Returns the cluster, and keys of another keyspace ([`LWW`]) that node 4 still owns in the same partitions.
 fn narrowing() -> (TestCluster, Vec<Key>) {
     let mut cluster = growing();
     cluster.apply_due();
@@ -213,7 +215,8 @@ fn narrowing() -> (TestCluster, Vec<Key>) {
     (cluster, keys)
 }
 
-/// Completes the pending disk jobs that delete partitions. If `all` is false, node 4's deletion is only partly done.
+/// Delivers the held-back results of the disk jobs that delete partitions. If `all` is false, node 4's jobs report that
+/// more records remain.
 fn complete_drops(cluster: &mut TestCluster, all: bool) {
     for (node, partition, mut done) in core::mem::take(cluster.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -233,7 +236,8 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     let (mut cluster, keys) = narrowing();
     cluster.apply(&Entry::Change { request: ChangeRequest::Leave { node: NodeId(4), dead: false }, seen: None });
     cluster.apply_due();
-    // Node 4 deletes its records in batches, and lists its stored partitions between the batches.
+    // Let node 4's deletion advance one batch at a time. Between the batches, node 4 checks which partitions it still
+    // stores.
     for _ in 0..100 {
         cluster.advance(100);
         complete_drops(&mut cluster, false);
@@ -249,8 +253,8 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     check_that_owners_have(&cluster, first, 9_000);
 }
 
-/// Applies a pending ring or keyspace change while node 4 is deleting other records. The change ends node 4's ownership
-/// of some of `keys`. Checks that node 4 hands those keys over.
+/// Applies a pending ring or keyspace change that takes some of `keys` away from node 4. Node 4 is still deleting other
+/// records at that time. Checks that node 4 hands the lost keys over to their new owners.
 fn check_lost_keys_are_handed_over(mut cluster: TestCluster, keys: &[Key]) {
     cluster.apply_due();
     for _ in 0..100 {
@@ -425,7 +429,8 @@ fn lowering_n_drops_surplus_copies_and_raising_n_fetches_them_again() {
     for i in 0..KEYS {
         (1..=3).for_each(|id| cluster.write(id, &name(i), 10 + i));
     }
-    // Send the cluster state to all nodes. Their digest tables need each keyspace's replication factor.
+    // Send the cluster state to all nodes. They need each keyspace's replication factor to compute their anti-entropy
+    // digests.
     cluster.publish_state();
     for n in [2, 3, 1, 3] {
         alter(&mut cluster, LWW, n);

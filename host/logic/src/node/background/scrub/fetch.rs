@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 /// Maximum number of damaged records that are fetched concurrently.
 pub(super) const FETCHES_MAX: usize = 8;
 
-/// A read of a damaged record from the other owners.
+/// A running request to the other owners for their copies of a record that is damaged on this node.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) key: Key,
@@ -23,7 +23,8 @@ pub(super) struct Fetch {
     unanswered: BTreeSet<NodeId>,
     /// The copies of the damaged record that the other owners have returned.
     found: Vec<Record>,
-    /// Whether an owner with the whole partition has responded. Only such an owner can prove that the record is absent.
+    /// Whether an owner that stores the whole partition has answered. An owner that is still fetching the partition
+    /// can't prove that the record does not exist.
     is_reliable: bool,
     /// When this node stops waiting for the other owners' copies of the damaged record.
     pub(super) deadline: MonoUs,
@@ -58,15 +59,16 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Do not ask owners that were declared dead, or the fetch would never end. A dead owner is replaced only by a
-        // partition move, and that move waits until the damaged record is restored.
+        // Do not ask owners that were declared dead, because waiting for them would deadlock. Only a partition move
+        // replaces a dead owner, and that move waits until this damaged record is restored.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
             let copies = node.state.copies_max(key.keyspace);
             return (copies > 0).then_some(Action::HandOver { partition, copies });
         }
-        // Without another owner the record stays damaged: reads report it, and the next write replaces it.
+        // No other owner can supply a copy, so the record stays damaged. Reads report the damage until the next write
+        // replaces the record.
         if others.is_empty() {
             return None;
         }

@@ -18,8 +18,8 @@ enum Task {
     StartFetch,
     /// Compare a partition with its other owners, because the local records may be corrupt.
     Compare(PartitionId),
-    /// Verify the next restored record by comparing its partition with the other owners. The writes that were in flight
-    /// during the restore have ended.
+    /// Compare the partition of the next restored record with the other owners. The record may lack writes that were in
+    /// flight while it was restored, and those writes have ended by now.
     CompareRestored,
     /// Record on disk that restored records have been verified: they lack no acknowledged write.
     TrustComplete,

@@ -176,8 +176,8 @@ fn a_read_that_hits_a_damaged_record_succeeds_and_triggers_a_restore() {
     assert_eq!(stats(&cluster, 2).restored, 1);
 }
 
-/// A cluster in which node 2 acknowledged a write, and then restored the damaged record from the other owners. The
-/// write was still in flight to those owners.
+/// Returns a cluster in which node 2 acknowledged a write that has not reached the other owners yet. Node 2's record
+/// was then damaged, and restored from those owners without the write.
 fn restored_too_soon() -> TestCluster {
     let mut cluster = equal(&limits());
     cluster.write(2, "key 7", 500);

@@ -1,10 +1,9 @@
-//! Confirms in the cluster's Raft log that the owners of a partition agree, so that tombstone GC may purge the
-//! partition's tombstones.
+//! Checks that the owners of a partition have the same records, so that tombstone GC may purge its tombstones.
 //!
-//! An epoch is *closed* when owners accept no more writes from it. Once two owners have closed the epoch, they compare
-//! the partition in one anti-entropy session. The session covers the records of all epochs. After comparing with every
-//! other owner, an owner flushes its store and proposes a `Confirm` entry. These entries let the partition's GC
-//! watermark advance.
+//! Tombstone GC first *closes* an epoch: owners accept no more writes from that epoch. Each owner then runs
+//! anti-entropy on the partition with every other owner that has closed the epoch too. These comparisons cover the
+//! records of all epochs. The owner then flushes its store, and proposes a `Confirm` entry to the Raft log. The owners'
+//! entries let the partition's GC watermark advance.
 
 use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
@@ -35,8 +34,8 @@ enum Phase {
 /// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The epoch to which the partition's GC watermark can advance once the owners have identical records up to that
-    /// epoch. Zero until the first comparison starts.
+    /// The epoch that the comparisons must confirm. Once the owners have identical records up to this epoch, tombstone
+    /// GC may purge the partition up to it. Zero until the first comparison starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
@@ -97,8 +96,8 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// When to fsync the partitions that were compared for tombstone GC. Running comparisons delay the fsync by at most
-    /// `move_retry_ms`.
+    /// When to fsync the records that tombstone GC's comparisons received from other owners. While other comparisons
+    /// run, the fsync waits for them, but for at most `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -207,8 +206,8 @@ impl Node {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // Skip a partition whose comparisons restarted during the fsync, because the fsync may not cover the newly
-            // received records.
+            // Skip the partition if its anti-entropy comparisons restarted while the fsync ran. The new comparisons may
+            // have written records that the fsync did not cover.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }
@@ -221,12 +220,13 @@ impl Node {
         self.gc_propose_soon(now);
     }
 
-    /// Builds the Raft entry (`Confirm`) that lists the partitions that are in sync and fsynced. If the partitions were
-    /// compared for different epochs, the entry covers only the earliest epoch.
+    /// Builds the `Confirm` Raft entry, which lists the partitions that this node has synced with the other owners and
+    /// fsynced. An entry names only one epoch. So it lists only the partitions that were synced for the earliest epoch.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {
-            // Compare the partition again if scrub has since found corruption. The disk may have lost records.
+            // Compare the partition with its other owners again if scrub has found corruption since the last
+            // comparison. The disk may have lost records.
             if self.scrub.may_lack_writes_in(partition, bits) {
                 self.confirm_restart(now, partition);
             }

@@ -23,8 +23,8 @@ impl Node {
 
     fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
         self.gc.receipts_at = Some(IN_PROGRESS);
-        // The stored operation ids carry hybrid clock timestamps, which may be ahead of the wall clock. So measure the
-        // age of these ids against the later of the two clocks.
+        // Receipts (stored ids of CRDT operations) are stamped with the hybrid logical clock, which may be ahead of the
+        // wall clock. So use the later of the two clocks to decide which receipts have expired.
         let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }

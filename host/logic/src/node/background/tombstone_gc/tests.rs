@@ -31,8 +31,8 @@ fn epochs(cluster: &mut TestCluster, count: u64) {
     }
 }
 
-/// Returns a cluster of three nodes that has run for four epochs. Tombstone GC already knows that the first epochs have
-/// no writes in flight.
+/// Returns a cluster of three nodes that has run for four epochs. The nodes have already told tombstone GC that they
+/// have no writes left from the first epochs.
 fn running_cluster() -> TestCluster {
     let mut cluster = TestCluster::new(&limits());
     epochs(&mut cluster, 4);
@@ -85,8 +85,8 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
         );
     }
     assert!(merge_writes(cluster.disk(2).ports(&FakeResolver::Work), &jobs(timestamp.0 + 1, None)).0[0].is_stored());
-    // The hybrid logical clocks of idle nodes stand still. Run one extra epoch, so that these clocks pass the
-    // tombstone's timestamp.
+    // An idle node's hybrid logical clock does not advance by itself. Run one extra epoch, so that every node's clock
+    // gets past the tombstone's timestamp.
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);

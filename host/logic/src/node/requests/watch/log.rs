@@ -11,8 +11,8 @@ use bytes::Bytes;
 /// The memory that one entry of the change log uses, without its key.
 const ENTRY_BYTES: usize = 64;
 
-/// The unit for which change logging is turned on: a whole partition, or one of its hash buckets. A watch on a single
-/// partition key needs only one bucket. Writes to the other buckets then skip the log.
+/// The keys whose changes are logged for a watch: a whole partition, or one of its hash buckets. A watch on one
+/// partition key needs only that key's bucket, so writes to the other buckets are not logged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Scope {
     keyspace: KeyspaceId,
@@ -27,7 +27,8 @@ impl Scope {
         Self { keyspace: span.keyspace, partition: span.partition, bucket: only.map(|place| place.bucket) }
     }
 
-    /// The two watch scopes that a write affects: the key's whole partition, and the key's hash bucket.
+    /// The two scopes under which a watch may have registered for a key: the key's whole partition, and its hash
+    /// bucket.
     pub(super) fn around(keyspace: KeyspaceId, Place { partition, bucket }: Place) -> [Self; 2] {
         [None, Some(bucket)].map(|bucket| Self { keyspace, partition, bucket })
     }
@@ -39,7 +40,7 @@ pub(super) struct ChangeLog {
     feeds: BTreeMap<Scope, Feed>,
     /// The partition or bucket of each log entry, oldest entry first, for eviction.
     order: VecDeque<Scope>,
-    /// The position that the next entry of the change log will get.
+    /// The sequence number that the next entry of the change log will get.
     head: u64,
     bytes: usize,
     waiting: usize,
@@ -48,7 +49,7 @@ pub(super) struct ChangeLog {
 /// The change log entries of one watched partition or hash bucket.
 #[derive(Debug, Default)]
 struct Feed {
-    /// From this position on, the change log has every entry of this partition or bucket.
+    /// The log has every change of this partition or bucket from this sequence number on.
     first: u64,
     entries: VecDeque<Entry>,
     /// The watch requests that wait for a change, each with its key range.
@@ -83,16 +84,17 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Changes in the watched key range were not logged until now, so a client with an existing cursor may have
-            // missed some. Advance the log's position by one, so that all existing cursors for the range count as too
-            // old.
+            // The log did not record this key range until now, so a watcher with an existing cursor may have missed
+            // changes. Skip one sequence number. Every existing cursor is then older than the range's first entry,
+            // which makes its watcher rescan the keys.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
         feed.polled_us = now_us;
     }
 
-    /// The logged changes of a key range from `position` on. `None` if the log no longer has all of them.
+    /// Returns the change log's entries for a key range, starting at the sequence number `position`. `None` if some of
+    /// those entries are not in the log.
     pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a Entry>> {
         let feed = self.feeds.get(&Scope::of(span)).filter(|feed| (feed.first..=self.head).contains(&position))?;
         let at = feed.entries.partition_point(|entry| entry.position < position);
