@@ -77,8 +77,8 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// Returns how many partition replicas move when the ring changes from `old` to `new`, divided by the minimum. 1.0 is
-/// optimal. The minimum is the sum of the nodes' net gains in replicas.
+/// Returns the number of partition replicas that move from ring `old` to ring `new`, divided by the fewest moves that
+/// could give each node its new load. 1.0 is optimal. The fewest moves are the sum of the load increases of all nodes.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));
@@ -118,8 +118,8 @@ fn main() {
         for bits in [8, 11, 14] {
             for mixed in [false, true] {
                 let mut worst = Worst::default();
-                // Skip clusters of fewer than three nodes if zones are random, because the replicas could not span
-                // three zones.
+                // When zones are assigned randomly, replicas must span three zones. That needs at least three nodes, so
+                // skip smaller clusters.
                 for nodes in counts.clone().filter(|nodes| !mixed || *nodes >= 3) {
                     measure(nodes, bits, mixed, &mut worst);
                 }

@@ -156,8 +156,9 @@ impl Clients {
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            // Check whether the client's retry would come soon after the first attempt. A late retry acts like a new
-            // write, so it could bring back a value that another client has deleted.
+            // A retry counts as prompt if the cluster's epoch (configuration number) has advanced at most once since
+            // the first attempt. A later retry acts like a new write, and could resurrect a value that another client
+            // has deleted.
             let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
             alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
@@ -175,8 +176,8 @@ impl Clients {
         let Generated { operation, context, observed } =
             endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // In runs that test late hints, send deletes through node 1, which receives cluster metadata later than the
-        // other nodes.
+        // Runs that test the late delivery of hints need a coordinator with outdated cluster metadata for deletes. Node
+        // 1 receives metadata later than the other nodes, so send deletes there.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -247,8 +248,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
-    /// Returns the values and the causal context that the simulator's own verification requests last saw for a key.
-    /// `at` is the index of the key.
+    /// The simulator sends its own requests to verify the cluster. Returns the values and the causal context that those
+    /// requests last saw for the key with index `at`.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -308,8 +309,8 @@ impl Clients {
         Some(pending)
     }
 
-    /// Drops the pending requests of a crashed node, and returns the clients that sent them. A dropped CRDT operation
-    /// has an 80 % chance of being retried.
+    /// Drops the pending requests of a crashed node, and returns the clients that sent them. If a dropped request is a
+    /// CRDT operation, its client retries it with a chance of 80 %.
     pub fn on_crash(&mut self, node: NodeId) -> Vec<usize> {
         let lost: Vec<Ticket> = self.open.iter().filter(|(_, a)| a.node == node).map(|(t, _)| *t).collect();
         let lost: Vec<PendingRequest> = lost.iter().filter_map(|ticket| self.open.remove(ticket)).collect();
@@ -371,8 +372,9 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // Record a sloppy write as unacknowledged if it needed hints to reach W. Quorum reads may miss such a write
-        // until the hints are delivered. Also, only clocks order such a write relative to other writes.
+        // A write that reached W only by counting hints is recorded as unacknowledged, because it has weaker
+        // guarantees. Quorum reads may miss it until the hints are delivered, and its order relative to other writes
+        // depends on clocks alone.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -385,10 +387,11 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
 
 /// Whether `machine` would recognize a retry of `request` as a duplicate.
 ///
-/// A retried put or delete is recognized only by the owner that coordinated the first attempt. So `machine` must own
-/// the key: a non-owner may forward the retry to a different owner.
+/// For a put or delete, `machine` must own the key. Only the owner that coordinated the first attempt remembers the
+/// request, and a non-owner might forward the retry to a different owner.
 ///
-/// Returns false for batches. If an owner has restarted, retrying a batch would write that owner's items twice.
+/// Always false for a batch. Its items may go to different owners, and an owner that has restarted would write its
+/// items twice.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {

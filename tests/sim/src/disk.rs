@@ -21,8 +21,8 @@ pub enum DiskFault {
     Writes(StoreError),
     /// Writes and point reads fail with this error.
     ReadsAndWrites(StoreError),
-    /// The next fsync fails, and the store stops until it is reopened. Holds true if the writes that were being synced
-    /// still take effect.
+    /// The next fsync fails, and the store stops until it is reopened. If the flag is true, the writes being synced
+    /// take effect despite the error.
     Fsync(bool),
 }
 

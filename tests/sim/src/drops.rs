@@ -46,8 +46,8 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Delayed writes go to the newest temporary keyspace, even if that keyspace was dropped. Find its id. There is
-        // no such id until the first temporary keyspace is created.
+        // Find the id of the most recently created temporary keyspace, even if it has been dropped since. Simulated
+        // late writes use this id. The id is `None` until the first temporary keyspace is created.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -56,9 +56,9 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // Look up the temporary keyspace by name in the receiving node's cluster state. If the node does not know
-            // the name, write to the dropped keyspace's id. This simulates a request that began before the keyspace was
-            // dropped.
+            // Resolve the keyspace name as the receiving node would. If the node does not know the name, use the id of
+            // the newest temporary keyspace, which may have been dropped. This simulates a write that was in flight
+            // during the drop.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());

@@ -1,7 +1,7 @@
 //! In some simulation runs, clients give values a time to live (TTL) and delete CRDT values.
 //!
-//! Half of these runs favour tombstone GC: GC runs often, and keys stay idle long enough to be purged between two
-//! requests.
+//! Half of these runs also exercise tombstone GC. GC then runs often, and clients pause long enough for deleted and
+//! expired records to be purged.
 
 use crate::fault::{Fault, FaultSet};
 use crate::history::{Action, Event, Observed, TimeUs};
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 /// Share of simulation runs in which values may expire and clients delete CRDT values.
 const ENDINGS_PERCENT: u64 = 24;
-/// The faults allowed in runs that favour tombstone GC. Any other fault would block GC most of the time.
+/// The only faults allowed in runs that exercise tombstone GC. Any other fault would block GC most of the time.
 const PURGING_FAULTS: [Fault; 14] = [
     Fault::Late,
     Fault::Break,
@@ -88,7 +88,7 @@ pub(crate) fn with_lifetime(request: Request, sim: &SimState, rng: &mut Rng) -> 
     Request { expires_ms: Some(if rng.chance(80) { at_ms } else { 0 }), ..request }
 }
 
-/// The range of all wall clock readings of the nodes so far, as offsets from the simulator's global clock.
+/// The largest amounts by which any node's wall clock has been behind or ahead of the simulator's global clock so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockErrors {
     behind_ms: u64,

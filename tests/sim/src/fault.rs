@@ -92,9 +92,9 @@ faults! {
 }
 
 impl Fault {
-    /// The fault classes that were added after the first regression tests. A regression test replays a fixed random
-    /// seed, and one extra random draw would change the simulated run. [`crate::plan`] therefore skips these classes in
-    /// some random choices.
+    /// The fault classes that [`crate::plan`] leaves out when it randomly disables faults in runs with membership
+    /// changes. Regression tests replay fixed random seeds. Drawing a random number for these classes would shift all
+    /// later numbers, and so change the runs that those tests replay.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,
@@ -107,8 +107,8 @@ impl Fault {
         Self::Access,
     ];
 
-    /// Whether a separate random number generator decides if a simulation run gets this fault class. With a separate
-    /// generator, that decision does not change the run's other random parameters.
+    /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A
+    /// dedicated generator leaves the run's other random parameters unchanged.
     #[must_use]
     pub const fn has_own_rng(self) -> bool {
         let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)

@@ -162,14 +162,14 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a disk job of a partition move. A job that deletes the old owner's copy of the partition is often delayed
-    /// first. The delay applies only in runs that test tombstone GC or have two keyspaces.
+    /// Runs a disk task for moving a partition between nodes. In runs that test tombstone GC or have two keyspaces,
+    /// often delays the task that deletes the old owner's copy.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // The injected bug `RidEarly` makes a node report too early that it has deleted a partition. With that bug,
-            // delay the deletion longer, so that the invariants have time to detect the false report.
+            // With the injected bug `RidEarly`, a node reports a partition as deleted while it still stores the data.
+            // Delay the real deletion longer in that case, so that the invariants have time to detect the false report.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));
@@ -177,8 +177,8 @@ impl World {
         self.moves(id, job);
     }
 
-    /// Immediately runs a disk job that is part of moving a partition between nodes. Simulated commits are atomic, so
-    /// the job never overlaps a commit.
+    /// Immediately runs a disk task for moving a partition between nodes. The task need not wait for a group commit in
+    /// progress, because simulated commits are atomic.
     pub(crate) fn moves(&mut self, id: NodeId, job: MoveJob) {
         let keeps = self.sim.plan.mutation == Some(Mutation::NothingDropped);
         let outcome = match job.work {

@@ -190,8 +190,8 @@ impl World {
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
-    /// Called when a membership change or a partition move enters its next phase. With a chance of 60 %, delays the
-    /// delivery of the cluster's metadata log to a random set of nodes.
+    /// With a chance of 60 %, makes a random set of nodes lag behind the cluster's metadata log. Called whenever a
+    /// membership change or a partition move enters its next phase.
     fn lag_random_nodes(&mut self) {
         if self.sim.phase != Phase::Safety {
             return;
@@ -236,8 +236,9 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // Drop a node's proposal to join the cluster if the node has restarted since proposing. Until the run's first
-        // Raft log stall or time skip, such stale proposals are let through.
+        // A node proposes to join the cluster each time it starts. Drop that proposal if the node has restarted again
+        // in the meantime. Exception: keep such stale proposals until the Raft log first stalls or the simulator first
+        // jumps ahead in time.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -299,9 +300,9 @@ impl World {
             let fsyncs = machine.disk.fsyncs();
             machine.unsynced.retain(|(then, ..)| *then == fsyncs);
             machine.unsynced.push((fsyncs, Arc::clone(&machine.state), machine.applied));
-            // Applying a log entry is deterministic, so most nodes copy the resulting cluster state from the
-            // simulator's log. Only node 1 applies the entry itself. An invariant checks that node 1 reaches the same
-            // state as the other nodes.
+            // Applying a log entry is deterministic, so all nodes except node 1 just copy the resulting cluster state,
+            // which the simulator has already computed. Node 1 really applies the entry, and an invariant checks that
+            // it reaches the same state.
             if id != NodeId(1) {
                 machine.state = then;
             } else if !gap {
@@ -336,8 +337,9 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // Restart the node, because the cluster has fenced it (locked its process out). The cause is a late commit:
-            // the node proposed a join before its last restart, and the log committed that join only afterwards.
+            // The cluster has fenced this process, so restart it. This happens if the node's previous process proposed
+            // to join, and the Raft log committed that proposal only after the restart. The cluster then takes the
+            // previous process for the current one.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

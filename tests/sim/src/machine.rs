@@ -37,8 +37,8 @@ pub struct Machine {
     pub disk: Disk,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
-    /// The keys of records that were restored after corruption, and that anti-entropy has not compared yet. The node
-    /// receives this list from its disk when it starts.
+    /// The keys whose records were corrupt and have been restored, but that anti-entropy has not yet compared with the
+    /// other replicas. The node loads this list from its disk at startup.
     pub unverified: Vec<Key>,
     pub dots: DotAllocator,
     /// The node's mock plugins: conflict resolvers and CRDTs.
@@ -47,11 +47,11 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// This node's earlier cluster states, kept so that a power cut can restore the state of the last fsync. Each entry
-    /// holds:
-    /// - the disk's fsync count at the time when the state was replaced
-    /// - the state
-    /// - the state's position in the metadata log
+    /// Earlier versions of this node's cluster state. After a power cut, the node rolls back to the version that was
+    /// current at its last fsync. Each entry holds:
+    /// - the number of fsyncs that the disk had done when this version was replaced
+    /// - the version itself
+    /// - the number of metadata log entries applied in this version
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
@@ -59,8 +59,8 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
-    /// The epoch (cluster configuration number) up to which the injected bug [`Mutation::PurgeEarly`] has purged
-    /// tombstones.
+    /// Used only by the injected bug [`Mutation::PurgeEarly`], which purges tombstones too early. The bug has purged
+    /// the tombstones written up to this epoch (cluster configuration number).
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
@@ -220,8 +220,8 @@ impl World {
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // The boot id, which identifies one start of a node, must be random. The node derives its message ids from the
-        // boot id, and replies to messages from before the restart may still arrive.
+        // Give each start of a node a random boot id. The node derives its message ids from the boot id. Late replies
+        // to messages from before the restart therefore cannot match a new message.
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);

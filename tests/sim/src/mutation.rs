@@ -42,10 +42,11 @@ mutations! {
     AckBeforeCommit, "ack-before-commit";
     /// Bug: the coordinator counts a replica's refusal as an acknowledgement.
     RefusalAsAck, "refusal-as-ack";
-    /// Bug: replicas treat client writes like repairs, so they never refuse a stale timestamp.
+    /// Bug: a replica accepts a client's write even if it stores a later timestamp for the key. A correct replica
+    /// rejects such a write, and skips this check only for repairs.
     NoFreshMark, "no-fresh-mark";
-    /// Bug: a write's timestamp can still change after a majority of replicas has stored the write. If another replica
-    /// refuses the write as stale, the coordinator retries with a new timestamp.
+    /// Bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale, although a
+    /// majority of replicas have already stored it. At that point the timestamp must be final.
     OrderForgotten, "order-forgotten";
     /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
@@ -73,8 +74,8 @@ mutations! {
     LateTick, "late-tick";
     /// Bug: a replicated write loses its causal context, which lists the versions that it supersedes.
     WriteWithoutContext, "write-without-context";
-    /// Bug: a causal context keeps only the highest counter of each coordinator, so it covers writes that the client
-    /// never saw.
+    /// Bug: a causal context is reduced to a plain version vector, which cannot represent gaps. A write with that
+    /// context then overwrites versions that the client never saw.
     PlainMaximum, "plain-maximum";
     /// Bug: a coordinator replicates a write with the version id (dot) of the previous write.
     OldName, "old-name";
@@ -95,8 +96,8 @@ mutations! {
     UnionQuorum, "union-quorum";
     /// Bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// Bug: a new replica fetches a moving partition from an old replica that has not learned of the move yet. The new
-    /// replica therefore finishes too early.
+    /// Bug: while a partition moves, the new replica copies the data from an old replica that has not yet learned of
+    /// the move. The copy finishes too early, and can miss writes that the old replica accepts afterwards.
     DeadSession, "dead-session";
     /// Bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
@@ -123,17 +124,19 @@ mutations! {
     NameFreedEarly, "name-freed-early";
     /// Bug: a replica purges tombstones before all replicas have confirmed that they hold the same data.
     PurgeEarly, "purge-early";
-    /// Bug: a node reports to tombstone GC that it has delivered all its old hints, although it still stores some.
+    /// Bug: a node reports that it has delivered all its old hints while it still stores some. Tombstone GC relies on
+    /// this report.
     DrainedWithHints, "drained-with-hints";
     /// Bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing the
     /// data.
     ConfirmUnseen, "confirm-unseen";
-    /// Bug: replicas accept delayed writes from old epochs that tombstone GC has already closed to writes.
+    /// Bug: replicas accept a delayed write that is so old that GC may already have purged a tombstone that supersedes
+    /// it.
     ClosedTaken, "closed-taken";
     /// Bug: a node reports that it has deleted the partitions that moved to other nodes, although it still stores them.
     RidEarly, "rid-early";
-    /// Bug: tombstone GC ignores timestamps when it selects tombstones to purge. GC checks only the epoch (cluster
-    /// configuration number) in which each tombstone was written.
+    /// Bug: tombstone GC purges a tombstone once its epoch (cluster configuration number) is old enough. Correct GC
+    /// also requires the tombstone's timestamp to be old enough.
     EpochAlone, "epoch-alone";
     /// Bug: a replica purges values that have expired by its own clock, not by the time that all members agreed on.
     ExpiryByOwnClock, "expiry-by-own-clock";
@@ -141,17 +144,18 @@ mutations! {
     ExpiredKept, "expired-kept";
     /// Bug: a node forgets the version ids (dots) of purged records, and allocates them again.
     PurgedDotsForgotten, "purged-dots-forgotten";
-    /// Bug: deleting a CRDT supersedes only the states that the coordinator has read. A concurrent operation can
-    /// therefore bring the deleted data back.
+    /// Bug: the delete of a CRDT value removes only the CRDT states that the coordinator has read. A concurrent
+    /// operation on another replica can then bring the deleted data back.
     CutoffLost, "cutoff-lost";
     /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
     CopiesAtOnce, "copies-at-once";
-    /// Bug: after a keyspace's replication factor changes, a node still uses the initial factor to select the records
-    /// that anti-entropy compares.
+    /// Bug: anti-entropy ignores changes of a keyspace's replication factor. A node keeps using the initial factor to
+    /// decide which records to compare.
     UngroupedDigests, "ungrouped-digests";
     /// Bug: overwritten versions are not removed from the anti-entropy hashes.
     NothingSubtracted, "nothing-subtracted";
-    /// Bug: messages omit the sender's wall clock, so nodes judge each other's time by the hybrid logical clock.
+    /// Bug: messages omit the sender's wall clock. The receiver then mistakes the sender's hybrid logical clock for its
+    /// wall clock.
     NoWallClock, "no-wall-clock";
     /// Bug: a node trusts the wall clock of every peer, however far ahead.
     AnyClock, "any-clock";
@@ -172,10 +176,10 @@ mutations! {
     ScanOldOwner, "scan-old-owner";
     /// Bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// Bug: a watch resumes from a later position than it should, so the client misses changes.
+    /// Bug: a watch resumes too far ahead in the stream of changes, so the client misses some changes.
     SinceEarly, "since-early";
-    /// Bug: a watching client misses a delete because GC has purged the tombstone. A correct node makes the client
-    /// reload the watched keys.
+    /// Bug: GC purges a tombstone before a watching client has received the delete, and the client is never told. A
+    /// correct node tells the client to reload all watched keys.
     PurgedUnseen, "purged-unseen";
     /// Bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
     TokenAhead, "token-ahead";
@@ -190,8 +194,8 @@ mutations! {
 }
 
 impl SimState {
-    /// Returns the replication factor of each keyspace. A node keeps separate anti-entropy hashes for each factor. With
-    /// an injected bug, returns the initial factors instead of the current ones.
+    /// Returns the replication factor of each keyspace, which a node uses to group its anti-entropy hashes. If the bug
+    /// `UngroupedDigests` is injected, returns the factors from the start of the run instead of the current ones.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
@@ -280,8 +284,8 @@ impl World {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // Nodes recognize a duplicate CRDT operation by its id (receipt). Remove the id for the injected bugs that need
-        // an operation to be applied twice.
+        // Some injected bugs need a CRDT operation to be applied twice. For those bugs, remove the operation's id
+        // (`receipt`), which nodes use to detect duplicates.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -293,8 +297,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // Mark the duplicate write as a repair. A replica would refuse a client write as stale, because the
-                // duplicate has the same timestamp as the original.
+                // Mark the write and its duplicate as repairs, which skip the timestamp check. Both have the same
+                // timestamp, so a replica would reject the second one as stale if they were client writes.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -310,8 +314,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // The injected bug `ApplyAgain` applies a retried CRDT operation a second time. The retry's disk job
-                // does not contain the operation, so use the last operation that this node ran.
+                // Injected bug: apply a retried CRDT operation a second time. The disk task for a retry does not carry
+                // the operation, so substitute the last operation that this node ran.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

@@ -23,8 +23,8 @@ use mks_logic::protocol::message::{Message, WriteOutcome};
 /// The reconnect interval is the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
 
-/// The percentage of write messages that the fault [`Fault::Late`] affects. The connection breaks, and the message
-/// arrives late.
+/// While the fault [`Fault::Late`] is enabled, this percentage of write messages break their connection and then arrive
+/// late.
 const LATE_PERCENT: u64 = 2;
 
 /// The chance that a coordinator crashes just after sending a client's write to a replica. Applies only to runs that
@@ -194,8 +194,9 @@ impl World {
         }
     }
 
-    /// Handles a message whose connection broke. With [`Fault::Late`], a write still arrives much later, unless the
-    /// receiver has restarted. Other messages are dropped.
+    /// Handles a message that was in flight when its connection broke. Normally the message is dropped. If the fault
+    /// [`Fault::Late`] is enabled, a write message is delivered much later instead, unless the receiver has restarted
+    /// by then.
     fn lost(&mut self, (from, to): (NodeId, NodeId), boot_id: u128, clock: Clocks, frame: Frame) {
         if !late(&self.sim, &frame) {
             return;
@@ -231,8 +232,8 @@ impl World {
                 (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
-                // Injected bug: while a partition moves between nodes, an old replica's acknowledgement also counts for
-                // a new replica, and vice versa.
+                // Injected bug: while a partition moves, count an old replica's acknowledgement as if a new replica had
+                // also sent one, and vice versa.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -278,8 +279,8 @@ impl World {
         }
     }
 
-    /// Given a node `one` that loses a moving partition, returns a node that gains the partition, and vice versa. Looks
-    /// up the move in the cluster state of `coordinator`.
+    /// While a partition moves, some nodes lose it and others gain it. If `one` loses a partition, returns a node that
+    /// gains it, and vice versa. Uses the cluster state as `coordinator` sees it.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

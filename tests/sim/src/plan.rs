@@ -22,7 +22,7 @@ const GC_PERCENT: u64 = 8;
 const LATE_HINTS_PERCENT: u64 = 20;
 /// Share of runs in which the replication factor changes.
 const COPIES_PERCENT: u64 = 15;
-/// The chance that a run gets a second keyspace. Applies only to runs that change the replication factor.
+/// Among the runs that change the replication factor, the percentage that have a second keyspace.
 const NEIGHBOUR_PERCENT: u64 = 50;
 /// Share of runs in which the keyspace's plugin is upgraded.
 const UPGRADE_PERCENT: u64 = 15;
@@ -71,8 +71,8 @@ pub struct Plan {
     /// The maximum duration of a fault.
     pub lasting_us: u64,
     pub workload: Workload,
-    /// Whether each key is written and deleted about once, with all deletes sent through node 1. Set in runs that test
-    /// the late delivery of hints.
+    /// True in runs that test the late delivery of hints. Clients then write and delete each key about once, and send
+    /// all deletes to node 1.
     pub delete_once: bool,
     /// Whether half of the keys are in a second keyspace, which has its own replication factor. The keys of both
     /// keyspaces fall into the same partitions.
@@ -257,10 +257,11 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes the cluster's epoch (configuration number) advance periodically under load. Tombstone GC progresses only
-    /// with new epochs, so this exposes GC to faults. An epoch lasts at least twice the delay of the metadata log.
+    /// Makes the cluster's epoch (configuration number) advance periodically while clients send requests. Tombstone GC
+    /// needs new epochs to make progress, so GC then runs while faults are injected. Each epoch lasts at least twice as
+    /// long as the metadata log takes to deliver an entry.
     ///
-    /// Some runs also switch a node off for days.
+    /// In some runs, also switches a node off for days.
     fn epochs(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::EPOCHS);
         self.epoch_us = rng.between(self.load_us / 20, self.load_us / 3).max(2 * self.lag_us);
@@ -314,9 +315,9 @@ impl Plan {
         self.late_hints()
     }
 
-    /// Makes hints arrive late in some runs that test tombstone GC. One node is isolated for a while, and its hints are
-    /// delivered long after it reconnects. Meanwhile, each key is deleted once, through a coordinator with outdated
-    /// cluster metadata.
+    /// In some runs that test tombstone GC, delays hints so that they could resurrect deleted keys. One node is
+    /// isolated for a while, and the hints for it are delivered long after it reconnects. Meanwhile, clients delete
+    /// each key once, through a coordinator whose cluster metadata is outdated.
     fn late_hints(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -342,8 +343,9 @@ impl Plan {
         self
     }
 
-    /// Enables membership changes in some simulation runs. Half of these runs maximize the requests that overlap each
-    /// step of a change. They use fast clients, a fast metadata log, and few other faults.
+    /// Enables membership changes in some simulation runs. Half of these runs are tuned so that many requests are in
+    /// flight during each phase of a change: clients pause only briefly, the metadata log is fast, and most other
+    /// faults are disabled.
     fn members(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::MEMBERS);
         if !rng.chance(40) {
@@ -351,8 +353,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Randomly disable most fault classes, but make no draw for the newer classes (`Fault::LATER`). Regression
-            // tests replay fixed random seeds, and extra draws would change those runs.
+            // Disable each fault class with a chance of 90 %. Leave out the classes in `Fault::LATER`: drawing random
+            // numbers for them would change the runs that regression tests replay from fixed seeds.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -462,8 +464,9 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // Restore the default capacity of each node's table of request ids, which deduplicates retries. If a node
-            // forgot the id of a write, a retry of that write would create a second sibling.
+            // Nodes deduplicate retries by remembering request ids. In a causal keyspace, use the default limit on
+            // remembered ids, not a reduced one. If a node forgot an id, the retry of that write would create a second
+            // sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

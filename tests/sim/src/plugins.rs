@@ -24,7 +24,7 @@ pub const JOIN_PLUGIN: ResolverHash = ResolverHash([6; 32]);
 /// The hash of the mock shadow plugin. A shadow runs beside the real plugin only for comparison, so a shadow's wrong
 /// results must do no harm.
 pub const SHADOW_PLUGIN: ResolverHash = ResolverHash([9; 32]);
-/// What the mock shadow (trial) plugin returns from every CRDT call.
+/// The result of every CRDT call to the mock shadow plugin, which runs beside the real plugin only for comparison.
 const SHADOW_OUTPUT: Bytes = Bytes::from_static(b"rival");
 
 /// Each mock plugin has two versions that behave identically. Given the hash of one, returns the hash of the other.
@@ -54,8 +54,8 @@ pub enum MockPlugins {
     BadIndex,
     /// The conflict resolver always returns an incomplete result.
     Short,
-    /// The resolver keeps the earliest write instead of the latest. Only an injected bug and the shadow (trial) plugin
-    /// do this.
+    /// The resolver wrongly keeps the earliest write instead of the latest. Used for an injected bug, and for the
+    /// shadow plugin, which runs beside the real plugin only for comparison.
     Wrong,
 }
 
@@ -64,8 +64,8 @@ impl MockPlugins {
     pub const FAILURES: [Self; 4] = [Self::Trap, Self::Budget, Self::BadIndex, Self::Short];
 }
 
-/// Tests the report that compares a shadow (trial) plugin with the real plugin. Replays a resolved conflict on a mock
-/// shadow plugin that fails or disagrees. Asserts that the report is consistent.
+/// Runs a mock shadow plugin on conflicts that the real plugin has already resolved. The mock either fails or returns
+/// wrong results. Asserts that the report comparing the two plugins is consistent.
 pub fn run_shadow(trial: &Trial) {
     let how = trial.bytes() % (1 + MockPlugins::FAILURES.len());
     let plugins = MockPlugins::FAILURES.get(how).copied().unwrap_or(MockPlugins::Wrong);
@@ -130,12 +130,13 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin for comparison.
+    /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin only for comparison.
     ///
     /// # Errors
-    /// Returns an error that simulates a faulty CRDT plugin:
-    /// - Every plugin fails while the fault `Trap` or `Budget` is injected.
-    /// - The shadow plugin also fails at all other times, unless the fault `Wrong` (wrong results) is injected.
+    /// Simulates a failing CRDT plugin:
+    /// - If `self` is `Trap` or `Budget`, every plugin fails.
+    /// - If `self` is `Wrong`, no plugin fails.
+    /// - Otherwise, only the shadow plugin fails.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

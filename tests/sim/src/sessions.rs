@@ -20,7 +20,7 @@ use std::ops::Range;
 
 /// The chance that clients use session tokens (read-your-writes) in a run with a last-write-wins keyspace.
 const SESSIONS_PERCENT: u64 = 25;
-/// The request numbers (tickets) that are reserved for reads with R = 1 that test session tokens.
+/// The range of request ids that is reserved for the extra reads that test read-your-writes. These reads use R = 1.
 pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
 
 /// The read-your-writes sessions of all simulated clients.
@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return, according to the client's session guarantees.
     pub promised: Hlc,
-    /// Whether tombstone GC may have purged the version that the session guarantees. True if, at the start of the read,
-    /// every node allowed purging up to that version's timestamp.
+    /// True if, when the read began, tombstone GC was allowed on every node to purge up to the timestamp `promised`.
+    /// The version that the client saw earlier in its session may then be gone.
     pub below_watermark: bool,
 }
 
@@ -98,8 +98,8 @@ impl SessionClient {
 }
 
 impl World {
-    /// Records a reply in the client's read-your-writes session. Then sends a read with R = 1 to test the session's
-    /// token.
+    /// Updates the client's session token from a reply. Then tests read-your-writes: sends a read with that token and R
+    /// = 1.
     pub(crate) fn continue_session(&mut self, pending: &PendingRequest, answers: &[(usize, Reply)]) {
         let (sim, Sessions { rng, clients, reads }) = (&self.sim, &mut self.sessions);
         let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };

@@ -50,8 +50,8 @@ impl SimState {
 }
 
 impl World {
-    /// Advances the cluster's epoch (configuration number), and schedules the next advance. Does nothing in the last
-    /// phase of a run, in which the simulator only waits for tombstone GC to catch up.
+    /// Advances the cluster's epoch (configuration number), and schedules the next advance. Does nothing at the end of
+    /// a run, while the simulator waits for tombstone GC to finish.
     pub(crate) fn epoch(&mut self) {
         if self.sim.gc_goal.is_some() {
             return;
@@ -98,8 +98,9 @@ impl World {
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
     }
 
-    /// Injects the bug [`Mutation::PurgeEarly`]: purges a tombstone as soon as replicas reject writes that are older
-    /// than the tombstone. A correct node also waits until all replicas hold the same data.
+    /// Injects the bug [`Mutation::PurgeEarly`]. A tombstone may be purged only when two conditions hold: replicas
+    /// reject writes older than the tombstone, and all replicas hold the same data. The bug checks only the first
+    /// condition.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
         let applies = self.sim.plan.mutation == Some(Mutation::PurgeEarly) && self.sim.plan.last_write_wins();
@@ -124,22 +125,22 @@ impl World {
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
             _ => {}
         }
-        // Injected bug: the node forgets the version ids (dots) of purged records. To simulate this, replace the node's
-        // dot allocator with a throwaway allocator during the purge.
+        // Injected bug: the node forgets which version ids (dots) the purged records used. A purge reports these ids to
+        // the node's dot allocator, so swap in a throwaway allocator during the purge.
         let own_dots = (mutation == Mutation::PurgedDotsForgotten).then(|| std::mem::take(&mut self.machine(id).dots));
         let is_wrong = purge.watermark != watermark;
         let outcome = self.gc_work(id, &GcWork::Purge(purge));
         own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
-        // An injected bug made tombstone GC purge up to a wrong cutoff (watermark). Record the correct cutoff as GC's
-        // progress, so that the bug affects only which records are purged.
+        // If an injected bug changed the cutoff (watermark) up to which GC purged, overwrite the stored cutoff with the
+        // correct one. The bug must affect only which records are purged, not GC's recorded progress.
         if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
         }
         outcome
     }
 
-    /// Injects the bug [`Mutation::ClosedTaken`]: stores a delayed write. A correct node refuses the write, because
-    /// tombstone GC may already have purged a tombstone that supersedes it.
+    /// Injects the bug [`Mutation::ClosedTaken`]: stores a repair write that arrives very late. A correct node rejects
+    /// it, because the key may have been deleted since and the tombstone already purged.
     pub(crate) fn take_closed(&mut self, id: NodeId, message: &Message) {
         let Message::Write { key, version, superseded, fresh: false, durability, .. } = message else { return };
         let state = &self.sim.machine(id).state;

@@ -1,9 +1,13 @@
-//! Native mocks of two CRDTs: a counter and an observed-remove set. Reads of the mocks reveal more than reads of the
-//! real plugins, so the invariants can check each operation. For example, the counter lists all its increments.
+//! Mocks of two CRDT plugins, in plain Rust: a counter and an observed-remove set. Reading a mock reveals more than
+//! reading the real plugin, so that the invariants can check each operation. For example, the counter returns a list of
+//! all its increments.
 //!
-//! An actor is one incarnation of a node. Both mocks rely on a guarantee of the host: the state that an actor updates
-//! contains all earlier operations of that actor. The counter merges by keeping each actor's longer list of increments.
-//! The set treats an element as removed if a state has seen the element's addition but lacks the element.
+//! An actor is a node from one start until its next restart. The database guarantees that an actor applies each
+//! operation to a state that contains all of that actor's earlier operations. Both mocks rely on this when they merge
+//! two states:
+//!
+//! - The counter keeps, for each actor, the longer of the two lists of increments.
+//! - The set drops an element if one state has seen the element being added but no longer contains it.
 
 use bytes::Bytes;
 use mks_logic::model::id::Dot;

@@ -1,7 +1,8 @@
-//! Simulates clients that watch a keyspace, a partition or a partition key, and keep a copy of the watched keys.
+//! Simulates clients that watch a keyspace, a partition or a partition key. Each client keeps a local copy of the
+//! watched keys.
 //!
-//! Watchers switch nodes, lose their connection, and resume with their last token. After the faults, each copy is
-//! recorded as a quorum read, so all invariants about reads check the copy.
+//! The clients switch nodes, lose their connection, and resume with their last token. After the faults end, the
+//! simulator records each local copy as if a quorum read had returned it. The invariants for reads then check the copy.
 
 use crate::fault::Fault;
 use crate::log::PARTITION_BITS;
@@ -47,7 +48,7 @@ impl Plan {
     }
 }
 
-/// One watching client, with the state that its node keeps for the watch.
+/// A simulated client that watches keys. Also holds the server-side state of the client's watch.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     rng: Rng,
@@ -55,7 +56,8 @@ pub(crate) struct Watcher {
     /// For each watched partition, the state of the client's requests for changes.
     partitions: Vec<Progress>,
     last_ticket: Ticket,
-    /// The position in each watched partition, according to the last resume token that reached the client.
+    /// The last resume token that reached the client: for each watched partition, the point from which to continue
+    /// reading changes.
     token: Vec<Poll>,
     /// The client's local copy of the watched records, by storage key.
     copy: BTreeMap<Vec<u8>, Listed>,
@@ -172,7 +174,7 @@ impl World {
 
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        // Schedule a retry at the deadline of this request for changes, because a node that crashes never answers.
+        // A node that crashes never answers this poll, so schedule the next poll for the time when this one times out.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;

@@ -12,8 +12,8 @@ const FIXED: u64 = 500;
 const FRESH: u64 = 2_000;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
-/// Deliberate bugs that only few simulation runs detect, each with a random seed to try first. The test prints which
-/// seed detected each bug.
+/// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the
+/// test tries first. The test prints the seed that detected each bug.
 const RARE: [(&str, u64); 6] = [
     ("hint-dropped-early", 1_619),
     ("rid-early", 845),

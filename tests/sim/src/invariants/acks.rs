@@ -32,16 +32,16 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Do not check an acknowledged write that a power cut or tombstone GC may have removed. A node may
-            // acknowledge a retry of such a write without storing the write again.
+            // Skip the write if a power cut or tombstone GC may have removed it. This acknowledgement may answer a
+            // retry, for which the node repeats its first reply without storing the write again.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // Do not blame a replica for a record that the simulator corrupted: assume that the replica stored the
-                // write.
+                // If the simulator has corrupted this replica's record, the write may be lost through no fault of the
+                // replica. Count the write as stored.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }
@@ -52,8 +52,8 @@ impl Invariant for Acks {
             let keeps = |disk: &crate::disk::Disk| disk.hints(synced).iter().any(|hint| hint.written == *written);
             let others = sim.machines.iter().filter(|machine| !owners.contains(&machine.id));
             if sim.log.state.changes > 0 {
-                // After a membership change, the write may have moved to other replicas, so count its copies on all
-                // nodes.
+                // After a membership change, the key may have moved to other nodes. So count the copies of the write on
+                // all nodes, not only on the current owners.
                 let any = |machine: &&Machine| holds(&machine.disk) || *hints > 0 && keeps(&machine.disk);
                 let there = sim.machines.iter().filter(any).count();
                 if there < usize::from(sim.w_min) && !sim.node_lost {

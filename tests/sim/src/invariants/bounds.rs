@@ -17,10 +17,11 @@ impl Invariant for Bounds {
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
         let (load, limits) = (process.load(), &sim.plan.limits);
-        // A node may legitimately exceed its load limits in three ways:
-        // - A repair of the local replica may add one disk job per sibling.
-        // - An idle node accepts one oversized request.
-        // - A batch counts as one operation per item, plus one for the batch itself.
+        // A node may legitimately exceed its load limits in three cases:
+        // - Repairing a local record may queue one extra disk task for each sibling.
+        // - An idle node accepts one request even if that request alone exceeds a limit.
+        // - A batch may exceed the limit on operations, because each item counts as one and the batch itself as
+        //   another.
         let batch = sim.keys.len() + 1;
         let operations = limits.operations_max.max(batch) + 1;
         let fits = load.operations <= operations

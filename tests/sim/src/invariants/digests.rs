@@ -16,8 +16,9 @@ impl Invariant for Digests {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip disks with a corrupt record. Recomputing the anti-entropy hashes would omit that record. The node's own
-        // hashes include the record until the background disk check (scrub) finds the corruption.
+        // Skip disks with a corrupt record, because the hashes would differ without any bug. The hashes recomputed here
+        // omit the corrupt record. The node's own hashes still include it until the background scrub finds the
+        // corruption.
         let is_intact = |machine: &&Machine| machine.node.is_some() && !machine.disk.is_flipped();
         for machine in sim.machines.iter().filter(is_intact) {
             let copies = machine.state.all_copies_max().collect();

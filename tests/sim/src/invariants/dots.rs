@@ -1,7 +1,7 @@
 //! Checks that a dot (the unique id of a version) always identifies the same value with the same timestamp.
 //!
-//! The check is weaker for keyspaces that keep siblings. There, a dot needs to be unique only within one key, and a
-//! write may keep its dot but get a new timestamp.
+//! Keyspaces that keep siblings have two exceptions: different keys may use the same dot, and a write may get a new
+//! timestamp while it keeps its dot.
 
 use super::{Invariant, Verdict, write_of};
 use crate::sim_state::SimState;

@@ -51,8 +51,8 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // Record the epoch in which a write began, but only once the write has a dot (version id). Without dots,
-            // two writes with equal timestamps would be indistinguishable.
+            // Remember the epoch (configuration number) in which this write began. Wait until the write has its unique
+            // version id (dot), because two writes can have equal timestamps.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }

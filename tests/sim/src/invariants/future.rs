@@ -1,7 +1,8 @@
 //! Checks that one faulty wall clock cannot push any node's hybrid logical clock far into the future.
 //!
-//! The check is disabled once two nodes have had a wall clock far ahead, even at different times. An isolated node may
-//! have missed the correction of the first clock. To that node, both clocks then seem to be ahead at once.
+//! The check is disabled once two nodes have had a wall clock far ahead, even at different times. The reason is that an
+//! isolated node may not learn that the first clock was corrected. It then believes that two clocks agree on the wrong
+//! time.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;

@@ -43,7 +43,7 @@ impl Invariant for Handover {
         // hint repeatedly.
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
-            // No replica needs to store a write that was later deleted, once GC has purged the tombstone.
+            // Skip a write that was later deleted and whose tombstone GC has purged. No replica has to store it.
             if sim.is_purged(*key, *written) {
                 continue;
             }

@@ -68,8 +68,9 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 /// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // In this keyspace a delete is permanent, because the resolver plugin discards all later writes. So once a delete
-    // has begun, an empty read is valid. If the resolver may be failing, a non-empty read is valid too.
+    // A delete is permanent in this keyspace, because the resolver discards all later writes. So if a delete began
+    // before this read ended, an empty result is valid. If the resolver may also have been failing, any result is
+    // valid.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merging;
 
-/// Whether reads in this run must return one merged value. False for runs with very short disk queues. Resolver calls
-/// wait in the disk queue, so a full queue makes a read return unmerged siblings.
+/// Whether the invariant applies to this run: the resolver must merge values, and disk queues must have their default
+/// length. Resolver calls share the disk queue. If a short queue is full, a read skips the resolver and returns
+/// unmerged siblings.
 fn applies(sim: &SimState) -> bool {
     sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }

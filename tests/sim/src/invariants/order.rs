@@ -1,11 +1,11 @@
-//! Checks that a write's timestamp is final once the coordinator knows that a majority of the replicas stored the
-//! write.
+//! Checks that a write keeps its timestamp once the coordinator knows that a majority of the replicas have stored it.
 //!
-//! By then, a client may have read the value and overwritten it. If the first write got a new timestamp, its value
-//! would win over the acknowledged overwrite.
+//! By then, another client may have read the value and overwritten it. If the coordinator retried the first write with
+//! a higher timestamp, the old value would replace the newer one.
 //!
-//! Causal keyspaces are exempt, because timestamps do not order their writes. Writes during a partition move or an
-//! epoch change are also exempt: the coordinator resends them to other replicas with a new timestamp.
+//! Causal keyspaces are exempt, because timestamps do not order their writes. Writes during a partition move or a
+//! change of the cluster's epoch (configuration number) are also exempt: the coordinator resends them to other replicas
+//! with a new timestamp.
 
 use super::{Invariant, Replied, Verdict};
 use crate::clients::{number, parts};
@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// values are unique.
 type Write = (NodeId, u128, usize, u64);
 
-/// Matches a replica's acknowledgement to the write that it acknowledges. The id is a message tag for a remote replica,
-/// and a disk job id for the coordinator's own replica.
+/// The id that links an acknowledgement to its write. A remote replica acknowledges with the request id (tag) of the
+/// message. The coordinator's own disk acknowledges with the id of the disk task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum AckId {
     Peer(Tag),
@@ -131,10 +131,10 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// Stops tracking a write that has not reached a majority of replicas when the client gets its reply. The
-    /// coordinator ignores acknowledgements after replying.
+    /// Called when a client gets its reply. If fewer than a majority of replicas have acknowledged the write by then,
+    /// stops tracking the write, because the coordinator ignores later acknowledgements.
     ///
-    /// A write that has reached a majority stays tracked, to check that its retries keep the same timestamp.
+    /// Otherwise the write stays tracked, to check that its retries keep the same timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

@@ -13,8 +13,8 @@ use mks_logic::cluster::access::{AccessChange, Credential, Right};
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeSet;
 
-/// The permissions to test. Each entry is (right, keyspace name, grants). A node must allow the right on the keyspace
-/// exactly if the caller has one of the listed grants.
+/// The test cases for access control. Each is (right, keyspace name, grants that confer this right on this keyspace). A
+/// node must allow the access if and only if the caller has one of those grants.
 const PERMISSIONS: [(Right, &str, &[&str]); 6] = [
     (Right::Read, "a", &["read:a", "read:a*"]),
     (Right::Read, "ab", &["read:a*"]),

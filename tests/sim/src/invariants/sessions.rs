@@ -1,4 +1,5 @@
-//! Checks read-your-writes and monotonic reads within a session. A session read must never wait for a purged tombstone.
+//! Checks read-your-writes and monotonic reads within a client's session. Also checks that a read never waits for
+//! replicas to return a version that tombstone GC has purged.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -16,8 +17,8 @@ impl Invariant for Sessions {
     }
 
     fn read_in_session(&mut self, sim: &SimState, read: &SessionRead, reply: &Reply) -> Verdict {
-        // A read may miss a version that the session has seen, if tombstone GC may have purged that version. The
-        // invariant `tombstone-gc` checks that such purges are safe.
+        // A read must not return an older version than the client has already seen, unless tombstone GC may have purged
+        // the version that the client saw. The invariant `tombstone-gc` checks that such purges are safe.
         let below_watermark = read.promised <= sim.log.state.watermark(read.key.place(PARTITION_BITS).partition).clock;
         match reply {
             Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {

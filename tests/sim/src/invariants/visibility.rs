@@ -25,8 +25,8 @@ impl Invariant for Visibility {
         if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // Check reads less strictly while the resolver plugin may fail. Without the resolver, a read returns all
-        // siblings except tombstones.
+        // While the conflict resolver may be failing, allow a read to return several values. A node without a working
+        // resolver returns all siblings except tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
         match violations(&sim.history.events, &sim.expiries(), lenient_until).first() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
@@ -40,12 +40,12 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The deletes of a key, sorted by start time. Each entry holds one delete's start time, and the latest end time of
-    /// that delete and all earlier deletes. The end time is `None` if any of these deletes is unacknowledged. The key
-    /// is initially absent, which counts as a delete at time 0.
+    /// The deletes of a key, sorted by start time. Each entry is (start time, running maximum of the end times). The
+    /// maximum is `None` from the first unacknowledged delete onwards. The first entry is a delete at time 0, which
+    /// stands for the key's initial absence.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
-    /// The acknowledged writes of a key, sorted by end time. Each entry holds one write's end time, and the latest
-    /// start time of that write and all writes before it in the list.
+    /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, running maximum of the start
+    /// times).
     acked: Vec<(TimeUs, TimeUs)>,
 }
 
@@ -98,8 +98,8 @@ impl Writes {
 /// Returns the reads that violate regular register semantics. A read must return the last acknowledged write or a
 /// concurrent write.
 ///
-/// A read that began before the time `lenient_until` may return several siblings. Such a read passes if one of the
-/// siblings is a valid result, or if "not found" would be a valid result.
+/// Reads that began before the time `lenient_until` are checked less strictly, because they may return unresolved
+/// siblings. Such a read passes if any one of its siblings, or "not found", would be a valid result.
 #[must_use]
 pub fn violations(events: &[Event], expiries: &Expiries, lenient_until: TimeUs) -> Vec<Event> {
     let expiries = by_value(events, expiries);

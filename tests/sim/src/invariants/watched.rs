@@ -1,5 +1,7 @@
-//! Checks that a watching client never receives decreasing timestamps for a key from the same replica process. Also
-//! checks that every watching client catches up after the faults end.
+//! Checks the clients that watch keys for changes.
+//!
+//! - The timestamps that one replica sends to a client for a key never decrease, unless the replica restarts.
+//! - Every client catches up after the faults end.
 
 use super::{Invariant, Verdict};
 use crate::fault::Fault;

@@ -29,5 +29,5 @@ pub(crate) const WATCHERS: u64 = 33;
 pub(crate) const SESSIONS: u64 = 34;
 pub(crate) const ACCESS: u64 = 35;
 pub(crate) const ENDINGS: u64 = 36;
-/// Each fault class has its own random number generator. The ids of these generators count up from this value.
+/// The first id of the random number generators for faults. Each fault class has its own generator, with the next id.
 pub(crate) const FAULTS: u64 = 100;

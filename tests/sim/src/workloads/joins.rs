@@ -1,5 +1,5 @@
-//! A workload of puts and gets in a keyspace whose replicas merge all written values. If there are several keys,
-//! clients sometimes delete the first key. In such a keyspace, a deleted key stays deleted.
+//! A workload of puts and gets. Each put writes one number, and replicas merge it into the key's set of numbers. If
+//! there are several keys, clients sometimes delete the first key. That delete is permanent: later puts have no effect.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;

@@ -56,8 +56,8 @@ impl Workload {
         Self::Counts,
         Self::Additions,
     ];
-    /// The last-write-wins workloads for ordinary runs. `Tombstones` is missing, because only runs that test tombstone
-    /// GC use that workload.
+    /// The last-write-wins workloads for ordinary runs. The `Tombstones` workload is not listed, because it is reserved
+    /// for runs that test tombstone GC.
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
     pub const CAUSAL: &'static [Self] = &[Self::Carts, Self::Sets];

@@ -1,5 +1,5 @@
-//! A workload in which each put carries the causal context of the client's previous write, mixed with batches over all
-//! keys.
+//! A workload of single-key requests and of batches that write all keys. Most puts carry the causal context that the
+//! client last received for the key.
 
 use super::{Generated, Generator};
 use mks_logic::protocol::operation::{Item, Operation};

@@ -1,7 +1,7 @@
-//! Short-lived keys, to test tombstone GC.
+//! A workload of short-lived keys, to test tombstone GC.
 //!
-//! Each key is written and deleted a few times through any node. The key then stays unused until its tombstone is
-//! purged. If a delayed write resurrects the key, no newer version hides the error.
+//! Clients write and delete each key a few times, through any node. They then leave the key alone until its tombstone
+//! is purged. So if a delayed write resurrects the key, no newer write can mask that bug.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;
