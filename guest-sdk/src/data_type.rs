@@ -58,11 +58,11 @@ use core::marker::PhantomData;
 pub struct Context {
     /// The id of the node that runs the update.
     pub node: u64,
-    /// An opaque id of the node's incarnation. The id changes each time the node starts, and after the node has lost or
-    /// dropped records. It also changes when the key's state is reset to empty.
+    /// An opaque id for the node's current series of updates. The node gets a new id each time it starts, and after it
+    /// has lost or dropped records. The id also changes when the key's state is reset to empty.
     pub incarnation: u64,
-    /// A sequence number that increases with each update by this node, within one incarnation (such as one run of the
-    /// node). Successive updates of one key may skip numbers.
+    /// A sequence number that rises with each update that this node runs in its current incarnation. Successive updates
+    /// of one key may skip numbers.
     pub counter: u64,
     /// The host's hybrid logical clock: 48 bits of Unix milliseconds, then a 16-bit counter.
     pub now: u64,

@@ -83,8 +83,8 @@ use std::rc::Rc;
 pub use files::Error as FileError;
 pub use wit::{Failure, Figures};
 
-/// Bytes counted for each entry of a scan result, in addition to its key and value. Without this overhead, a result
-/// could contain any number of empty entries.
+/// Bytes that each entry counts towards the size limit of a scan result, in addition to its key and value. Without this
+/// charge, a result could hold an unlimited number of empty entries.
 const ENTRY_BYTES: usize = 16;
 
 /// The private directory of an engine. The `files` interface in `storage-engine.wit` specifies the guarantees of each

@@ -111,8 +111,8 @@ pub struct Row<'a> {
 pub enum Unreadable {
     /// The stored bytes are corrupt, or were encoded for a different table or key.
     Damaged,
-    /// The value was stored with another encryption key, or in a format other than [`Started::form`]. The node treats
-    /// such a value as corrupt, but counts it separately.
+    /// The value was stored with another encryption key, or in a format other than [`Started::form`]. The node handles
+    /// the value like a corrupt one, but keeps a separate count of these errors.
     Foreign,
 }
 
@@ -201,8 +201,8 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Placeholder settings for the storage engine. The plugin interface requires them, but the node ignores them for a
-/// value adapter. The next adapter in the node's configuration selects the storage engine.
+/// Dummy settings for the storage engine. The plugin interface makes every adapter return such settings, but the node
+/// ignores those of a value adapter. It takes the real settings from the next adapter in its configuration.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,

@@ -41,8 +41,8 @@ pub enum Moment {
     /// and idempotent.
     #[default]
     AtWrite,
-    /// Replicas store all siblings, and each read returns the resolved result. The reader's next write replaces the
-    /// siblings. The resolver only has to be deterministic.
+    /// The resolver runs on each read, and the client gets its result. Replicas keep all siblings, until a client
+    /// writes that result back or overwrites it. The resolver only has to be deterministic.
     AtRead,
 }
 
@@ -188,9 +188,10 @@ pub trait ValueResolver {
 
     /// Resolves a conflict of two or more versions. If this function panics, the node keeps all versions.
     ///
-    /// A tombstone is a version with an empty value. With [`Moment::AtWrite`], it needs a fixed rank like any other
-    /// version. If tombstones always win, a tombstone also beats later writes that conflict with it. If they always
-    /// lose, a delete removes no conflicting value.
+    /// The versions may include tombstones, whose value is empty. With [`Moment::AtWrite`], the resolver must rank
+    /// tombstones against values consistently. Each simple rule has a cost. If tombstones always win, a delete also
+    /// removes conflicting writes that were made after it. If tombstones always lose, a delete has no effect on the
+    /// values that conflict with it.
     fn by_value(siblings: &Siblings<'_>) -> Outcome;
 
     /// Generates a typical value for property-based tests, for example with [`crate::Random`]. The same seed must give

@@ -56,8 +56,8 @@ fn text(answer: &Answer) -> String {
 mod tests {
     use super::*;
 
-    /// A test resolver that keeps the version that a function ranks highest. The boolean is true if the resolver claims
-    /// to read values.
+    /// A test resolver that keeps the version with the highest score. The fields are the scoring function, and whether
+    /// the resolver claims to read values.
     struct Largest<K>(fn(&Version) -> K, bool);
 
     impl<K: Ord> Resolver for Largest<K> {

@@ -77,7 +77,7 @@ pub trait DataType {
         Ok(None)
     }
 
-    /// Returns the part of the CRDT state `ours` that the state `theirs` lacks, judging by a summary of `theirs`.
+    /// Summarises the CRDT state `theirs`, and uses that summary to compute the part of `ours` that `theirs` lacks.
     /// Returns `None` if the data type does not support summaries.
     ///
     /// # Errors
@@ -156,8 +156,8 @@ impl<D: DataType> Checker<'_, D> {
         ensure(fresh == warm, Law::Memory, || format!("query: fresh {fresh:?}, warm {warm:?}"))
     }
 
-    /// Checks that a corrupt state does not crash the plugin. If `validate` accepts a corrupt state, `merge` must
-    /// return that state unchanged.
+    /// Passes corrupted states to the plugin, which must not crash. A corrupted state may happen to pass `validate`. In
+    /// that case, `merge` of that state alone must return it unchanged.
     fn check_corrupt_states(&self, state: &[u8]) -> Result<(), Violation> {
         let mut random = Random::new(state.len() as u64);
         let mut flipped = state.to_vec();
@@ -249,16 +249,16 @@ fn to_u8(index: usize) -> u8 {
 struct Replicas<'a, D> {
     checker: &'a Checker<'a, D>,
     states: Vec<Option<Vec<u8>>>,
-    /// The state that each replica would have if replicas exchanged deltas instead of full states. The deltas are
-    /// merged in a different order than the full states.
+    /// A second state for each replica, built only from the deltas of updates and never from full states. The deltas
+    /// are merged in a different order than the full states.
     deltas: Vec<Option<Vec<u8>>>,
     counter: u64,
     now: u64,
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Delivers a delta to all replicas. Besides its normal state, each replica keeps a state that is built from deltas
-    /// alone. The delta is merged into that extra state.
+    /// Merges a delta into each replica's second state. That state is built only from deltas, and is separate from the
+    /// replica's normal state.
     fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {

@@ -43,7 +43,8 @@ impl File {
     /// Simulates a torn write: a random prefix of the unsynced bytes reaches the disk, with some sectors zeroed.
     fn tear(&mut self, random: &mut Random) {
         if !self.bytes.starts_with(&self.synced) {
-            // The file was truncated since the last sync. The power cut randomly leaves the old or the new contents.
+            // The file was truncated after its last sync. Choose at random whether the synced or the current contents
+            // survive the power cut.
             if random.one_in(2) {
                 self.synced.clone_from(&self.bytes);
             }

@@ -213,7 +213,8 @@ struct Harness<'a, E> {
     disk: Disk,
     /// `None` only while the engine is being reopened.
     engine: Option<E>,
-    /// The valid contents of the store after a crash: as of the last sync, or as of any later write batch.
+    /// The contents that the store may have after a crash. The first element is the contents at the last sync. Each
+    /// later write batch adds one element.
     states: Vec<Contents>,
     views: Vec<(u32, Contents)>,
 }
@@ -366,7 +367,7 @@ mod tests {
         None,
         /// Makes the test engine's snapshots show writes that were made after the snapshot.
         NoViews,
-        /// Makes the test engine leave the most recent write batch out of its file.
+        /// Injected bug: the engine's file always lacks the most recent write batch.
         Lazy,
         /// Injected bug: a batch is written in two steps, so it is not atomic.
         Halves,

@@ -6,8 +6,8 @@ use crate::random::Random;
 pub(crate) const REPLICAS_MAX: u8 = 5;
 /// The first timestamp in a generated test history: 48 bits of milliseconds, then a 16-bit counter.
 ///
-/// It is as large as real timestamps, which a 64-bit float cannot represent exactly. This exposes plugins that round
-/// them.
+/// Like a real timestamp, it is too large to be exact as a 64-bit float. So the tests catch plugins that convert
+/// timestamps to floats.
 pub const CLOCK_START: u64 = 1_800_000_000_000 << 16;
 /// The names of the replicas in a printed history.
 const NAMES: [char; REPLICAS_MAX as usize] = ['A', 'B', 'C', 'D', 'E'];

@@ -190,8 +190,8 @@ impl fmt::Display for Law {
 }
 
 impl Broken {
-    /// Runs a property check, and makes any failure reproducible. The returned counterexample has the random seed and
-    /// the number of test cases that repeat the failure.
+    /// Runs a property check. If it fails, sets the counterexample's random seed and number of test cases so that a
+    /// rerun with them fails again.
     ///
     /// The function `check` must create new plugin instances on each call.
     ///
@@ -204,8 +204,8 @@ impl Broken {
         check(options).map_err(|mut broken| {
             let alone = check(&Options { seed: broken.seed, cases: 1, until: options.until });
             if alone.is_ok_and(|passed| passed.cases == 1) {
-                // The failing test case passes when it runs alone. So earlier cases must have left state in the plugin.
-                // Include those earlier cases in the counterexample.
+                // The failing test case passes when it runs alone, so the failure depends on state that earlier cases
+                // left in the plugin. Report a seed and a case count that rerun those earlier cases too.
                 let before = broken.seed.wrapping_sub(options.seed);
                 broken.cases = u32::try_from(before).unwrap_or(u32::MAX).saturating_add(1);
                 broken.seed = options.seed;

@@ -57,9 +57,9 @@ pub enum Answer {
     AskByValue,
 }
 
-/// Builds the version that a node stores after a resolver has merged conflicting `versions` into `value`. The new
-/// version gets the latest of their timestamps, and a dot (version id) derived from `value`. If an input version
-/// already has that value and timestamp, returns that input version instead.
+/// Builds the version that a node stores after a resolver has merged the conflicting `versions` into `value`. Its
+/// timestamp is the latest timestamp in `versions`. Its id (dot) is derived from a hash of `value`. If one of
+/// `versions` already has that value and timestamp, returns that version instead.
 pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     let written = versions.iter().map(|version| version.written).max().unwrap_or(0);
     let is_it = |version: &&Version| !version.tombstone && version.value == value && version.written == written;
@@ -71,8 +71,9 @@ pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     })
 }
 
-/// A replica's record for one key. A merged version represents several writes, so `versions` is keyed by sets of dots.
-/// `seen` is the causal context: every dot that the replica has received.
+/// What one replica stores for one key. `versions` is keyed by the ids (dots) of the writes that a version stands for:
+/// one for a plain write, several for a merged value. `seen` is the causal context: every dot that the replica has
+/// received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Record {
     versions: BTreeMap<BTreeSet<Dot>, BTreeMap<Vec<u8>, Version>>,
@@ -96,8 +97,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record into this record, and drops superseded versions. A version counts as superseded
-    /// if one of the records has the version's dots in its causal context, but no longer stores the version.
+    /// Merges another replica's record into this record. Drops a version if either replica has seen it (by its causal
+    /// context) but no longer stores it, because that replica has superseded the version.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);

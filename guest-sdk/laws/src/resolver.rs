@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// Number of unrelated conflicts generated for the batching check. They precede the tested conflict in one resolver
-/// call.
+/// Number of extra conflicts generated to test batching. The checker puts them before the conflict under test in a
+/// single resolver call. They must not affect the result for that conflict.
 const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
@@ -60,8 +60,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // One check passes the tested conflict to the resolver in a batch with unrelated conflicts. Those conflicts
-        // also derive from this test case's random seed, so that one seed reproduces the whole case.
+        // The batching check needs unrelated conflicts to send along with the conflict under test. They come from the
+        // seeds that follow this test case's seed, so that one seed reproduces the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -169,8 +169,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(fresh)
     }
 
-    /// Checks that the resolver is idempotent. A merged value may later conflict with a delayed copy of one of its
-    /// inputs. Resolving that conflict must give the merged value again.
+    /// Checks that the resolver is idempotent. After the resolver has merged some versions, a delayed copy of one of
+    /// them may arrive and conflict with the merged value. The resolver must then return the same merged value.
     fn check_idempotence(&self, conflict: &[Version], answer: &Answer) -> Result<(), Violation> {
         let Answer::Merged(value) = answer else { return Ok(()) };
         let merged = merged(conflict, value);
@@ -493,7 +493,8 @@ mod tests {
         }
     }
 
-    /// The faulty resolver in this test ranks values above 1 KiB in a cycle: A beats B, B beats C, and C beats A.
+    /// The resolver in this test has a bug that affects only values above 1 KiB. For those, its ranking is cyclic: A
+    /// beats B, B beats C, and C beats A.
     #[test]
     fn a_rule_that_fails_for_large_values_only_is_caught() {
         let wins = |a: &Version, b: &Version| match a.size.min(b.size) {

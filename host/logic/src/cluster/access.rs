@@ -49,9 +49,8 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// The version of the user's account. A login is valid only while the version is unchanged. Creating the user, or
-    /// invalidating the user's logins, sets the version to the current count of access control changes
-    /// ([`Access::revision`]).
+    /// A number that changes whenever the user's existing logins must become invalid. A login works only while this
+    /// number is unchanged. Each new value, including the first, is taken from the counter [`Access::revision`].
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -79,8 +78,8 @@ pub struct ApiToken {
     pub user: String,
     /// BLAKE3 hash of the token's secret.
     pub hash: [u8; 32],
-    /// An optional limit on the API token's rights. The token then has a right only if its user has the right, and one
-    /// of these roles grants it too.
+    /// Optional roles that restrict the API token. If set, the token has only the rights that both these roles and its
+    /// user have.
     pub roles: Option<BTreeSet<String>>,
     /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
@@ -101,7 +100,8 @@ pub enum Credential {
     /// The client has logged in with a user's password.
     Login {
         user: String,
-        /// A copy of [`User::version`] from the time of the login. The login becomes invalid when the two differ.
+        /// The account's [`User::version`] at the time of the login. The login is valid only while the account still
+        /// has this version.
         version: u64,
     },
     /// The client has the secret of the API token with this id.
@@ -159,8 +159,8 @@ impl Rights<'_> {
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // To test whether the credential covers a whole keyspace pattern, treat the pattern as a keyspace name. For
-        // example, a grant on `shop-*` matches the text `shop-eu-*`, and so covers that narrower pattern.
+        // `allows` expects a keyspace name, but passing a pattern works too. For example, a grant on `shop-*` matches
+        // the text `shop-eu-*`, and indeed covers every keyspace that matches `shop-eu-*`.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

@@ -12,30 +12,31 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Detects a data directory that is an outdated copy, which would bring back overwritten or deleted values.
+/// Detects that a node has started from an outdated copy of its data directory, such as a backup. Such a copy would
+/// bring back overwritten or deleted values.
 ///
-/// Each start of a node has a random boot id, and the data directory stores these ids. The cluster records the boot id
-/// whenever it lets the node join or rejoin. A restarting node is refused if its directory lacks the recorded id. The
-/// directory must also be as recent as the node's last report to tombstone GC.
+/// At each start, a node draws a random *boot id* and stores it in its data directory. The cluster records that id when
+/// it lets the node join or rejoin. At the next start, the cluster refuses the node if the directory lacks the recorded
+/// id. It also refuses a directory that is older than the node's last progress report to tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
     /// The random id (boot id) of the last start at which this node joined or rejoined the cluster, according to the
     /// data directory.
     pub admitted: Option<u128>,
-    /// The cluster epoch that the data directory had reached when the node's last successful run ended. A run is
-    /// successful if the node joined or rejoined the cluster. An old copy of the directory has an older epoch.
+    /// The cluster epoch stored in the data directory when the node last stopped. Runs in which the node failed to join
+    /// or rejoin the cluster don't count. An outdated copy of the directory has a lower epoch.
     pub epoch: Epoch,
-    /// The random id (boot id) of each start since the node last recorded that it joined or rejoined the cluster.
-    /// Includes the current start. If the list is empty, the data directory is assumed to be up to date.
+    /// The random ids (boot ids) of the node's starts after its last recorded join or rejoin, including the current
+    /// start. An empty list turns off the check for an outdated data directory.
     pub since: Vec<u128>,
 }
 
 impl BootIds {
     /// Whether the data directory is up to date, and not a restored copy.
     ///
-    /// `boot_id` identifies the last start at which the node joined or rejoined the cluster. The node has reported to
-    /// tombstone GC that its writes up to the epoch `drained` have finished. A node sends such a report in epoch
-    /// `drained + 2` at the earliest. So a directory with an earlier epoch is an old copy.
+    /// Both arguments come from the cluster state. `boot_id` is the id of the node's last accepted start, which the
+    /// directory must contain. `drained` is the last epoch whose writes the node has reported as finished. The node
+    /// must have reached epoch `drained + 2` to send that report. So a directory with a lower epoch is an old copy.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds

@@ -73,11 +73,12 @@ pub struct Change {
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
     /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
-    /// The epoch at which all reads had switched to the new owners. From this epoch on, owners refuse reads from
-    /// coordinators that may not know of the switch.
+    /// The epoch in which reads of the last moving partitions switched to their new owners. From then on, owners refuse
+    /// reads from coordinators with an older epoch, which might still route to the old owners.
     pub closing: Option<Epoch>,
-    /// The members that no longer serve reads of partitions that have moved to other owners. A member is added when it
-    /// confirms that reads have switched to the new owners. Members that were dead before the move began are included.
+    /// The members that are known not to serve reads of the partitions that they have handed over. A member is added
+    /// when it confirms that reads have switched to the new owners. Members that were declared dead before the change
+    /// began are in the set from the start.
     pub seen: BTreeSet<NodeId>,
 }
 
@@ -97,8 +98,8 @@ pub struct Owners<'a> {
     pub read: &'a [NodeId],
     /// The owners in the current ring. A write needs a quorum among them.
     pub old: &'a [NodeId],
-    /// The partition's future owners, while the ring or the keyspace's N, R or W is changing. A write then needs a
-    /// quorum of these owners as well as of the current owners.
+    /// The partition's future owners. Set only while the ring or the keyspace's N, R or W is changing. A write then
+    /// needs two quorums: one of the current owners, and one of the future owners.
     pub next: Option<&'a [NodeId]>,
     /// The number of owners that must answer a read (R).
     pub r: u8,
@@ -147,8 +148,9 @@ impl State {
         self.owners(partition, n).contains(&node) || next.contains(&node)
     }
 
-    /// The smallest replication factor that makes `node` an owner of `partition`, in the current or the next ring.
-    /// `None` if neither ring lists the node for that partition.
+    /// The rank of `node` among the owners of `partition`, counted from 1. A keyspace stores the partition on `node` if
+    /// its N is at least this rank. Takes the lower rank from the current and the next ring. `None` if the node is an
+    /// owner in neither.
     #[must_use]
     pub fn copies_at(&self, node: NodeId, partition: PartitionId) -> Option<u8> {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -162,11 +164,10 @@ impl State {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
-    /// Number of owners per partition in the next ring. The current number is raised to the largest requested N, and
-    /// then capped at the number of members that are up.
+    /// Number of owners per partition in the next ring. It is the current number or the largest requested N, whichever
+    /// is higher, but at most the number of members that are up.
     ///
-    /// Adding members does not raise this number by itself. Raising it would move data even for keyspaces with a small
-    /// N.
+    /// Adding members does not raise this number, because that would move data even in keyspaces with a small N.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
@@ -438,8 +439,8 @@ impl State {
 
     /// Removes the dead members that own no partition in the current or the next ring.
     ///
-    /// A leaving member may still store hints for unreachable owners. So it is removed only when it reports that it is
-    /// done.
+    /// Members that leave gracefully are not removed here, because they may still have hints to deliver. Each of them
+    /// reports when it is ready to be removed.
     fn remove_dead_members(&mut self) {
         let gone: Vec<NodeId> = self.dead().filter(|node| !self.owns_anything(*node)).collect();
         gone.into_iter().for_each(|node| self.remove(node));
@@ -453,8 +454,9 @@ impl State {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // Stop waiting for dead owners to fetch their partitions. Keep waiting for leaving members: a change of
-                // N, R or W does not alter the ring, so they remain owners.
+                // A dead owner will never fetch its partitions, so stop waiting for it. Keep waiting for an owner that
+                // is about to leave the cluster. This change only alters N, R or W, so that node is still an owner
+                // afterwards.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -481,9 +483,9 @@ impl State {
         }
     }
 
-    /// Whether the running ring or replication change can end safely. An old owner may serve reads until it applies the
-    /// switch to the new owners. Ending is safe once fewer than R such owners remain, because they cannot form a read
-    /// quorum (`docs/design/membership.md`).
+    /// Whether the running ring or replication change can end safely. An old owner keeps serving reads until it learns
+    /// that reads have switched to the new owners. The change can end once fewer than R of a partition's old owners may
+    /// still be serving reads. That is too few for a read quorum (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -494,9 +496,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // An old owner may still serve reads until it confirms the switch to the new owners. So an unconfirmed
-                // owner counts even if the operator has since declared it dead. Exception: if all unconfirmed owners
-                // are declared dead, no confirmation can arrive, so trust the operator and stop waiting.
+                // An old owner may serve stale reads until it confirms that reads have switched to the new owners. This
+                // holds even if the operator has declared it dead, since it might still be running. But if only dead
+                // owners have yet to confirm, waiting would never end. In that case, trust the operator.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

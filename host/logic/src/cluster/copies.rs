@@ -1,9 +1,10 @@
 //! Changes the replication factor (N) or the quorums (R, W) of a keyspace that has data.
 //!
-//! A request waits in [`State::wanted`] until no ring change is due or running. The waiting requests then run together,
-//! in the steps of a membership change (`docs/design/membership.md`). The ring stays the same: a keyspace only uses
-//! more or fewer of each partition's listed owners. If N exceeds the length of these lists, a ring change extends them
-//! first.
+//! A request is queued in [`State::wanted`] until no ring change is pending or running. All queued requests then run
+//! together, through the same phases as a membership change (`docs/design/membership.md`).
+//!
+//! The ring lists several owners for each partition, and a keyspace uses the first N of them. So a new N normally needs
+//! no new ring. If N exceeds the length of the lists, a ring change first makes them longer.
 
 use super::change::{Change, Owners, same};
 use super::{Copies, Keyspace, Refusal, State};
@@ -91,12 +92,14 @@ impl State {
         Owners { read, old, next: Some(next), r, w: [now.w, then.w] }
     }
 
-    /// The nodes that must fetch a partition for one keyspace, when its owners change from `old` to `next`.
+    /// The nodes that must fetch a partition of one keyspace, when the partition's owners change from `old` to `next`.
     ///
-    /// New owners always fetch. If N, R or W changes, the owners that stay also fetch in two cases:
+    /// New owners always fetch. If N, R or W changes, the remaining old owners may have to fetch too, to catch up on
+    /// writes that they missed. They do so in two cases:
     ///
     /// - A new read quorum might not overlap an old write quorum, so a read could miss an acknowledged write.
-    /// - An acknowledged write might be on fewer owners than the new W. Later changes rely on W copies.
+    /// - An acknowledged write might be on fewer owners than the new W. Future changes of the ring or the quorums
+    ///   assume that W owners have it.
     pub(super) fn gainers<'a>(
         (now, then): (Copies, Copies),
         (old, next): (&'a [NodeId], &'a [NodeId]),
@@ -114,8 +117,8 @@ impl State {
         Self::gainers(copies, owners).any(|gainer| gainer == node)
     }
 
-    /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. That is safe if no change of these
-    /// settings is running, N stays the same, and neither R nor W rises.
+    /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. N must stay the same, and neither R nor
+    /// W may rise. Also, no earlier change of the keyspace's N, R or W may still be running.
     #[must_use]
     pub fn applies_at_once(&self, id: KeyspaceId, wanted: Copies) -> bool {
         self.copies(id).is_some_and(|(now, next)| now == next && now.may_become(wanted))
@@ -135,8 +138,8 @@ impl State {
         }
     }
 
-    /// Cancels a running increase of a keyspace's R or W, if the operator now requests (`wanted`) at most the original
-    /// R and W.
+    /// Lets the operator undo an increase of a keyspace's R or W that is still in progress. Cancels the increase if the
+    /// new request, `wanted`, asks for the original R and W or lower ones.
     ///
     /// Cancelling is safe even while members are down, because every read and write so far has met the original
     /// quorums.
@@ -173,8 +176,9 @@ impl State {
         Ok(())
     }
 
-    /// The requested N, R and W changes that can begin now, by keyspace. The ring must have at least N owners per
-    /// partition. Nothing can begin while another change is running, or while a request for a new ring is waiting.
+    /// The queued changes of N, R and W that can begin now, by keyspace. A change can begin only if the ring has at
+    /// least N owners per partition. The result is empty while another change is running, or while a ring change is
+    /// pending.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
@@ -213,8 +217,8 @@ impl State {
         // Advance by two, because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Don't wait for dead members to confirm the new N, R and W. A node that knows the new settings also knows that
-        // those members are dead, and ignores them.
+        // Members that are already declared dead need not confirm this change. A node that has applied this log entry
+        // has also applied the earlier entries that declared them dead, so it ignores those members.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);

@@ -17,16 +17,18 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of tombstone GC reports kept per member. Each report names an epoch up to which the member's writes have
-/// finished. GC advances only to the slowest member's epoch, so it needs the older reports of faster members.
+/// Number of progress reports that tombstone GC keeps per member. A report says "my writes up to this epoch have
+/// finished". GC works on the epoch of the slowest member, and needs the other members' reports for that epoch. So the
+/// latest report alone is not enough.
 const DRAINED_KEPT: usize = 4;
-/// Number of recent epochs that are kept as candidates for a partition's tombstone GC watermark. The watermark advances
-/// to an epoch once all owners report being in sync up to that epoch. Such reports may arrive late.
+/// Number of recent epochs for which tombstone GC accepts an owner's report that it is in sync with the other owners.
+/// Reports may arrive late, so accepting only the latest epoch is not enough.
 const CLOSINGS_KEPT: usize = 16;
 /// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
 
-/// A limit for tombstone GC, made of an epoch and a timestamp. Every write from a later epoch has a higher timestamp.
+/// A limit up to which GC may collect tombstones. It consists of an epoch and a timestamp. All writes made after that
+/// epoch have timestamps above that timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Watermark {
     /// The last epoch whose tombstones this GC watermark covers.
@@ -36,8 +38,8 @@ pub struct Watermark {
 }
 
 impl Watermark {
-    /// Whether a tombstone with this epoch and timestamp is at or below the GC watermark. If so, every version that the
-    /// tombstone deletes is also at or below the watermark.
+    /// Whether this GC watermark has passed a tombstone with the given epoch and timestamp. If so, the watermark has
+    /// also passed every version that the tombstone deletes.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -51,13 +53,13 @@ pub struct GcState {
     /// no write or hint pending.
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// For each epoch, the highest timestamp of a tombstone that GC may collect. An entry is kept only while its epoch
-    /// is, or may become, the GC watermark of some partition.
+    /// For each epoch, the highest tombstone timestamp that GC may collect once a partition's GC watermark reaches that
+    /// epoch. An entry is removed when no partition's watermark is at its epoch or can still advance to it.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
-    /// Each owner's latest report to tombstone GC, by partition: the epoch up to which it is in sync with the other
-    /// owners. A report is dropped once the partition's GC watermark reaches that epoch.
+    /// For each partition, the epoch up to which each owner has reported being in sync with the other owners. An entry
+    /// is removed once the partition's GC watermark reaches its epoch.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
     /// The nodes that may store data of a partition without owning it.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
@@ -66,21 +68,21 @@ pub struct GcState {
 /// What a partition's GC watermark waits for before it can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Awaited {
-    /// Tombstone GC is waiting for these members to report that they have finished the writes and hints of another
-    /// epoch.
+    /// Tombstone GC can't move on to the next epoch until these members report that their writes and hints from that
+    /// epoch have finished.
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// Tombstone GC is waiting for these old and new owners of a moved partition. Each must report that it has deleted
-    /// all data that it does not own.
+    /// Tombstone GC is waiting for these nodes, which owned the partition before or after it moved. Each must report
+    /// that it has deleted its copies of the partitions that it does not own.
     Leftovers(Vec<NodeId>),
     /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The latest epoch up to which all members have finished their writes and hints, as a tombstone GC watermark. No
-    /// partition's watermark can pass this one. Owners refuse delayed writes from this epoch or earlier.
+    /// The latest epoch whose writes and hints have finished on all members, with its timestamp limit. This is the
+    /// upper bound for every partition's GC watermark. Owners refuse delayed writes from this epoch or earlier.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -128,16 +130,16 @@ impl State {
         self.gc.leftovers.values().any(|nodes| nodes.contains(&node))
     }
 
-    /// The nodes that own a partition in at least one keyspace. The partition's GC watermark advances only when all
-    /// these nodes are in sync.
+    /// The nodes that store this partition for at least one keyspace: its first N owners, for the largest N. The
+    /// partition's GC watermark advances only when all these nodes are in sync.
     #[must_use]
     pub fn gc_owners(&self, partition: PartitionId) -> &[NodeId] {
         self.owners(partition, self.widest())
     }
 
-    /// Whether the partition is affected by a running change of the ring or of replication settings. A change of any
-    /// keyspace's N, R or W affects all partitions. A ring change affects the partition if its list of owners changes.
-    /// Even a reordering counts, because each keyspace, including a future one, uses the first N owners in the list.
+    /// Whether a running ring or replication change affects the partition. A change of any keyspace's N, R or W affects
+    /// all partitions. A ring change affects the partitions whose list of owners changes, even if only in order. The
+    /// order matters because a keyspace uses the first N owners, and a keyspace created later may have any N.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -166,8 +168,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The living members that hold up tombstone GC. Each has yet to report that it has finished the writes and hints
-    /// of the next epoch.
+    /// The living members that tombstone GC is waiting for. GC can move on to the next epoch once each of them reports
+    /// that its writes and hints from that epoch have finished.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -176,8 +178,8 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // Refuse a tombstone GC report that the node made before it restarted. The report promises that the node's
-        // future timestamps exceed a given value. The restarted node might break that promise.
+        // Refuse a report that was sent before the node restarted. The report promises tombstone GC that the node will
+        // assign only timestamps above a given value. After a restart, that promise may not hold.
         if member.state == MemberState::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -274,9 +276,12 @@ impl State {
         Ok(())
     }
 
-    /// Suspends tombstone GC for the partitions that begin to move. GC resumes after two kinds of reports. The owners
-    /// must report again that they are in sync. All old and new owners must report that they have deleted the data that
-    /// they don't own.
+    /// Suspends tombstone GC for the partitions that begin to move. GC of such a partition resumes once two things have
+    /// happened:
+    ///
+    /// - Every node that owned it before or after the move has reported that it has deleted the data that it does not
+    ///   own.
+    /// - The partition's owners have reported again that they are in sync.
     pub(super) fn unconfirm_moving(&mut self) {
         for partition in self.partitions().filter(|partition| self.is_moving(*partition)).collect::<Vec<_>>() {
             let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -298,8 +303,9 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Compute a lower bound for all timestamps assigned after `epoch`, from the clock readings that the members
-        // have reported. Skip reports for later epochs, because their readings may be too high for this bound.
+        // Find a timestamp that is lower than those of all writes after `epoch`. Each member's report gives such a
+        // bound for that member's writes, so take the minimum. Ignore reports about later epochs, because their bounds
+        // may be too high.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

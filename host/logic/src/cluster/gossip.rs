@@ -31,10 +31,11 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// Number of extra members, beyond the gossip fanout, that probe a node indirectly after a direct SWIM probe times out.
+/// When a direct SWIM probe times out, a node asks other members to probe the target. It asks as many members as the
+/// gossip fanout, plus this number.
 ///
-/// Extra probers cost nothing while direct probes succeed. Under packet loss, each one makes a false suspicion five
-/// times rarer. That matters in large clusters, because every suspicion is gossiped to all members.
+/// The extra members cost nothing while direct probes succeed. Under packet loss, each extra member makes false
+/// suspicions five times rarer. That matters in large clusters, because every suspicion is gossiped to all members.
 const EXTRA_PROBERS: usize = 2;
 
 /// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
@@ -100,8 +101,9 @@ impl GossipSettings {
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
-            // Turn off the SWIM library's periodic announce messages, because this module sends its own. The library
-            // would stop announcing when all members seem dead, which is exactly when announcing is needed.
+            // Turn off the SWIM library's periodic attempts to contact other members (announces), because this module
+            // makes its own. The library gives up when all members seem dead, which is exactly when a node needs these
+            // attempts.
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(gossip),
@@ -169,12 +171,12 @@ pub struct Membership {
     alive: BTreeSet<NodeId>,
     /// The members that seemed alive at the last call of [`Membership::take_changes`].
     reported: BTreeSet<NodeId>,
-    /// The apparently dead member that this node tried to contact last. Such members are contacted in turn, so the next
-    /// attempt starts after this member.
+    /// The last member that this node tried to reach while that member seemed dead. Such members are tried in
+    /// round-robin order, and this is the cursor.
     announced: NodeId,
     announce_us: u64,
-    /// The threshold for detecting that this process was paused: a timer is overdue by more than this many
-    /// microseconds.
+    /// If a timer fires more than this many microseconds late, the failure detector assumes that this process was
+    /// paused.
     pause_min_us: u64,
     /// Total time that this process was paused. The failure detector excludes this time when it measures timeouts.
     paused_us: u64,
@@ -217,9 +219,9 @@ impl Membership {
 
     /// Sets the list of cluster members. Call this whenever the members may have changed.
     ///
-    /// This node gossips only with members. A new or restarted member is presumed alive, and is contacted and probed.
-    /// If that member is not running, the probes detect this as fast as any other failure. A removed member is
-    /// forgotten.
+    /// This node gossips only with the listed members, and forgets all others. It assumes that a new or restarted
+    /// member is alive, and starts to probe it. If that member is in fact down, the probes detect this in the usual
+    /// time.
     pub fn roster(&mut self, now: Now, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
         let mut roster = BTreeMap::new();
         // A node that is not a member gossips with no other node.
@@ -311,11 +313,11 @@ impl Membership {
         self.timers.next().map(|at| at.saturating_add(self.paused_us))
     }
 
-    /// Whether `node` seems alive. True for this node itself; false for non-members and members that were never
-    /// admitted.
+    /// Whether `node` seems alive. Always true for this node itself. False for non-members, and for members that have
+    /// never started in this cluster.
     ///
-    /// A member is presumed alive until probes fail. Trying a dead member costs only a hint, but skipping a live one
-    /// may cost the quorum.
+    /// A member counts as alive until probes of it fail. This is the safer error: a write sent to a dead member only
+    /// costs a hint, but a write that skips a live member may miss its quorum.
     #[must_use]
     pub fn is_alive(&self, node: NodeId) -> bool {
         node == self.me || self.alive.contains(&node)
@@ -332,8 +334,8 @@ impl Membership {
         changes
     }
 
-    /// Decodes and validates a datagram. It must be complete, come from a member, address this node, and probe only
-    /// members.
+    /// Decodes and validates a datagram. The datagram must be complete, come from a member, and be addressed to this
+    /// node. If it belongs to an indirect probe, the third node involved must be a member too.
     fn admit(&self, from: NodeId, incarnation: Incarnation, data: &[u8]) -> Result<Datagram, Dropped> {
         let known = self.roster.get(&from).filter(|_| from != self.me).ok_or(Dropped::Stranger)?;
         if incarnation != *known {
@@ -374,8 +376,8 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// Returns the highest rejoin counter (`renewal`) that `datagram` gives for this node's current run. A node
-    /// increments its rejoin counter when gossip has wrongly declared the node down.
+    /// Returns the highest value that `datagram` claims for this node's rejoin counter (`renewal`). Ignores claims
+    /// about earlier incarnations. A node increments the counter to rejoin after gossip has wrongly declared it down.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -386,8 +388,9 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Raises this node's rejoin counter above `renewal`. Another member has wrongly gossiped that value as this node's
-    /// counter. Members trust the highest counter that they have seen, and would ignore messages with a lower counter.
+    /// Raises this node's rejoin counter, a part of its SWIM identity, above `renewal`. Gossip wrongly claims that the
+    /// counter is `renewal`. Other members believe the highest value that they have heard, so they would ignore this
+    /// node until its counter is higher.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -411,9 +414,9 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// Returns the SWIM identity with which to address a member, preferably the identity last seen in gossip. An
-    /// identity includes a counter of the member's rejoins. If that counter is wrong, the member can correct it on
-    /// receipt.
+    /// Returns the SWIM identity to use when sending to a member. Prefers the identity last seen in gossip, and
+    /// otherwise assumes that the member has never rejoined. A wrong guess is harmless, because the member can correct
+    /// it when the message arrives.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -430,8 +433,8 @@ impl Membership {
         self.alive.remove(&node);
     }
 
-    /// Makes the SWIM library (foca) resume probing. After this node's identity changes, foca stays idle until it
-    /// receives a datagram. An empty list of updates makes foca notice that other members exist.
+    /// Makes the SWIM library (foca) resume probing. When this node takes a new SWIM identity, foca stops probing until
+    /// it gets input. So pass it an empty list of membership updates, which wakes it up.
     fn resume_probing(&mut self, now: MonoUs, out: &mut Datagrams) {
         self.drive(now, out, |swim, runtime| swim.apply_many(core::iter::empty(), false, &mut *runtime));
     }
@@ -464,7 +467,8 @@ impl Membership {
     }
 }
 
-/// Whether a gossip identity names a member's current run (incarnation), and claims at most [`RENEWALS_MAX`] rejoins.
+/// Whether a SWIM identity is valid. It must name a member with its current incarnation, and its count of gossip
+/// rejoins must not exceed [`RENEWALS_MAX`].
 fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }

@@ -24,7 +24,8 @@ pub struct HeldName {
 }
 
 impl State {
-    /// The epoch of the latest keyspace drop that this member has yet to report as applied.
+    /// If this member has not yet confirmed that it applied some keyspace drops, returns the epoch of the latest such
+    /// drop.
     #[must_use]
     pub fn unreported_drop(&self, node: NodeId) -> Option<Epoch> {
         self.held_names.values().filter(|held| held.waits.contains(&node)).map(|held| held.dropped_in).max()

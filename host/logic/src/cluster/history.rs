@@ -27,7 +27,7 @@ pub struct Event {
     pub who: String,
     /// Human-readable description of the event. The text is replicated state, so it must be identical in all releases.
     pub what: String,
-    /// Number of consecutive equal events, such as periodic epoch advances, that are collapsed into this event.
+    /// How many times in a row this event occurred. Repeats, such as periodic epoch advances, share one history entry.
     pub times: u32,
 }
 
@@ -69,7 +69,8 @@ impl Entry {
         }
     }
 
-    /// Describes a log entry for `mks epoch`. `None` for internal steps, and for entries that changed nothing.
+    /// Returns the text that the command `mks epoch` prints for a log entry. `None` if the entry is only internal
+    /// bookkeeping, or changed nothing.
     fn history_text(&self, before: Epoch, after: Epoch) -> Option<String> {
         Some(match self {
             Self::Found { partition_bits, .. } => format!("the cluster was created with 2^{partition_bits} partitions"),
@@ -121,8 +122,9 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Estimates the time since `epoch`. The epoch also advances on a timer, and the result is the number of those
-    /// periodic advances. Epochs that are too old to be in the event history count as one periodic advance each.
+    /// Estimates the time since `epoch`, counted in periods of the timer that regularly advances the epoch. The count
+    /// comes from the timer's events in the cluster's history. If old events have been evicted, each epoch before the
+    /// oldest remaining event counts as one period.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -131,11 +133,13 @@ impl State {
         forgotten + periodic.map(|event| after(event).min(event.times.into())).sum::<u64>()
     }
 
-    /// The time by which `node` had left, in Unix milliseconds by the proposer's clock. `None` if unknown.
+    /// An upper bound for the time at which `node` left the cluster, in Unix milliseconds. It comes from the clock of
+    /// the node that proposed the log entry. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // Find the history event for the node's departure. The event's epoch is one higher than the epoch stored in
-        // `removed`. If the node was declared dead, the search may find the following event instead.
+        // Find the history event for the node's departure. The removal advanced the epoch, so the event has the epoch
+        // stored in `removed` plus one. For a node that was declared dead, this may find the next event instead, whose
+        // time is still an upper bound.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is
@@ -143,7 +147,7 @@ impl State {
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 
-    /// Describes an operator's log entry in the words that `mks epoch` would show.
+    /// Returns the text that the command `mks epoch` would print for an operator's log entry.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
         entry.history_text(self.epoch, self.epoch).or_else(|| self.plugin_history_text(entry))
@@ -178,8 +182,8 @@ impl State {
 }
 
 impl State {
-    /// Records a plugin's log entry in the history. Then lets keyspaces use each plugin that all living members have
-    /// fetched.
+    /// Adds an event for a plugin-related log entry to the cluster's history. Also marks a plugin as usable by
+    /// keyspaces, if all living members now have it.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             push_event(&mut self.history, self.epoch, signed, what);

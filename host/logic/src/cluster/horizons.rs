@@ -1,15 +1,14 @@
-//! Computes purge horizons: cluster-wide limits up to which owners may delete expired values and the tombstones of
-//! causal keyspaces.
+//! Computes *horizons*: cluster-wide limits up to which owners may delete expired values, and the tombstones of causal
+//! keyspaces.
 //!
-//! The watermark of tombstone GC guarantees that no older write can still reach an owner. That is not enough in two
-//! cases:
+//! Ordinary tombstone GC uses a watermark: an epoch such that no write from it or before it can still reach an owner.
+//! Two cases need more than that:
 //!
-//! - Owners must agree on which values have expired, so no owner may use its own clock.
-//! - In a causal keyspace, a write may get a new timestamp in a later epoch, and keep its dot. So a tombstone can
-//!   supersede a version whose epoch is later than the tombstone's.
+//! - Expired values. All owners must agree on which values have expired, so an owner can't use its own clock.
+//! - Causal keyspaces. A write may be retried in a later epoch, with a new timestamp but the same dot. So a version
+//!   that a tombstone supersedes can still arrive after the watermark has passed the tombstone.
 //!
-//! An epoch is *closed* once all members have finished its writes and hints. Each closed epoch gets a [`Horizon`]. See
-//! `docs/design/tombstones.md`.
+//! Each epoch gets a [`Horizon`] once all members have finished its writes and hints. See `docs/design/tombstones.md`.
 
 use super::{PURGE_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
@@ -21,28 +20,30 @@ use serde::{Deserialize, Serialize};
 /// gets its own limits, which apply once a partition's GC watermark reaches that epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizon {
-    /// A Unix time in milliseconds that the wall clocks of all members have passed, rounded down to a whole second.
+    /// GC may treat a value as expired if its expiry time is at or before this Unix time, in milliseconds. It is the
+    /// earliest wall clock time that the members have reported, rounded down to a whole second.
     ///
-    /// This time may decrease from one epoch to the next. Otherwise clocks that were once far ahead would keep expiring
-    /// values early, even after being corrected.
+    /// This time may go backwards from one epoch to the next. If it could not, clocks that were once set far ahead
+    /// would keep making values expire early, even after the clocks were corrected.
     pub expired_ms: u64,
-    /// The last epoch whose tombstones GC may delete in causal keyspaces. A version from this epoch or earlier
-    /// supersedes only writes that have finished, including all their retries.
+    /// The last epoch whose tombstones GC may delete in causal keyspaces. All writes that those tombstones supersede
+    /// have finished, including their retries.
     pub causal: Epoch,
 }
 
 /// What tombstone GC records about a closed epoch. An epoch is closed once all members have finished its writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Closing {
-    /// The epoch that the cluster was in when tombstone GC created this record.
+    /// The cluster's current epoch at the moment when GC found that all writes of the closed epoch had finished.
     during: Epoch,
-    /// The latest epoch that was already closed (all its writes finished) when the epoch of this GC record ended.
+    /// The latest epoch whose writes were all known to have finished by the end of the epoch that this struct
+    /// describes.
     previous: Epoch,
     horizon: Horizon,
 }
 
-/// The limits up to which GC may delete expired values and causal tombstones, by epoch. Also holds the members' clock
-/// readings, from which the next limits are computed.
+/// For each epoch, the limits up to which GC may delete expired values and the tombstones of causal keyspaces. Also
+/// holds each member's last reported wall clock time, which is an input to the next limits.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizons {
     /// The first epoch for which tombstone GC computed deletion limits (a [`Horizon`]). Zero if there is none yet.
@@ -53,16 +54,16 @@ pub struct Horizons {
 }
 
 impl State {
-    /// The limits up to which GC may delete expired values and causal tombstones. They apply once a partition's GC
-    /// watermark reaches the epoch `closed`. `None` if that epoch was closed before the cluster had the feature level
-    /// [`PURGE_LEVEL`].
+    /// The limits up to which GC may delete expired values, and the tombstones of causal keyspaces. A partition may use
+    /// these limits once its GC watermark reaches the epoch `closed`. `None` if GC processed that epoch before the
+    /// cluster reached the feature level [`PURGE_LEVEL`].
     #[must_use]
     pub fn horizon(&self, closed: Epoch) -> Option<Horizon> {
         self.horizons.closings.get(&closed).map(|closing| closing.horizon)
     }
 
-    /// Whether tombstone GC ever computed deletion limits (a [`Horizon`]) for the epoch `closed`. The limits may have
-    /// been discarded since. GC computes such limits from the feature level [`PURGE_LEVEL`] on.
+    /// Whether GC has ever computed deletion limits (a [`Horizon`]) for the epoch `closed`, even if it has since
+    /// discarded them. False for epochs that GC processed before the cluster reached the feature level [`PURGE_LEVEL`].
     #[must_use]
     pub fn had_horizon(&self, closed: Epoch) -> bool {
         self.horizons.first > Epoch(0) && closed >= self.horizons.first
@@ -79,15 +80,15 @@ impl State {
         self.horizons.walls.insert(node, wall_ms);
     }
 
-    /// Computes the deletion limits of tombstone GC ([`Horizon`]) for the epoch `closed`. An epoch is *closed* once all
-    /// its writes have finished.
+    /// Computes the limits ([`Horizon`]) up to which GC may delete data, now that the epoch `closed` is closed. An
+    /// epoch is *closed* once all its writes have finished.
     ///
-    /// In causal keyspaces, closing an epoch `e` is not enough to delete its tombstones. GC waits two more rounds. Each
-    /// round closes the epoch in which the previous round ended. The reason:
+    /// In a causal keyspace, GC keeps a tombstone until no version that it supersedes can still arrive. For a tombstone
+    /// from epoch `a`, three epochs must be closed:
     ///
-    /// 1. A version from epoch `e` supersedes only writes that began before `e` was closed.
-    /// 2. Such a write may run until its own starting epoch is closed.
-    /// 3. Until then, the write may create versions in every epoch.
+    /// 1. Epoch `a`. Call the epoch in which this happens `b`. Every superseded write began in `b` or earlier.
+    /// 2. Epoch `b`. Call the epoch in which this happens `c`. The superseded writes have now finished.
+    /// 3. Epoch `c`, because retries of those writes may have created versions as late as `c`.
     pub(super) fn add_horizon(&mut self, closed: Epoch) {
         if self.level < PURGE_LEVEL {
             return;

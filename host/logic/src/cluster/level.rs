@@ -20,8 +20,8 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 pub const LEVEL: u32 = 4;
 
-/// From this feature level on, tombstone GC also removes expired values, and covers more than last-write-wins
-/// keyspaces. CRDT values can then be deleted, replaced and given a TTL.
+/// From this feature level on, GC also purges expired values, and purges tombstones in keyspaces other than
+/// last-write-wins. Clients can then also delete or replace a CRDT value, or give it a TTL.
 pub const PURGE_LEVEL: u32 = 4;
 
 /// From this feature level on, the name of a dropped keyspace stays reserved until every member has applied the drop.
@@ -31,8 +31,9 @@ pub const HELD_NAMES_LEVEL: u32 = 3;
 /// challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
-/// From this feature level on, a starting node can take over another member's address. The leader first checks that the
-/// previous holder no longer answers at that address. The previous holder loses all its addresses until it rejoins.
+/// From this feature level on, a starting node may use a network address that is registered to another member. The
+/// leader first checks that the other member no longer answers there. The cluster then forgets all addresses of that
+/// member, until the member rejoins.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
 /// From this feature level on, keyspaces can be dropped.
@@ -41,7 +42,7 @@ pub const DROP_LEVEL: u32 = 1;
 /// From this feature level on, the first quarantine of a plugin that failed too often is temporary.
 pub const PAUSE_LEVEL: u32 = 1;
 
-/// From this feature level on, nodes serve these features for each other: paged range reads and scans
+/// From this feature level on, a node may rely on its peers to support paged range reads and scans
 /// ([`crate::protocol::page`]), watches, and session tokens.
 pub const QUERIES_LEVEL: u32 = 1;
 

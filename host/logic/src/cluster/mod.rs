@@ -71,9 +71,11 @@ pub const NAME_BYTES_MAX: usize = 64;
 pub const ADDRESS_BYTES_MAX: usize = 261;
 /// Maximum default lifetime (TTL) of a keyspace's writes, in milliseconds: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
-/// Number of earlier boot ids (node starts) kept per member, to recognise a delayed log entry from before a restart.
+/// Number of old boot ids kept per member. A boot id identifies one start of a node. The old ids let the cluster
+/// recognise a delayed log entry that the node proposed before it restarted.
 pub const SUPERSEDED_MAX: usize = 8;
-/// Maximum number of start attempts that a node may list when it asks to join or rejoin ([`BootIds::since`]).
+/// Maximum number of boot ids in a node's request to join or rejoin ([`BootIds::since`]). Each attempt to start the
+/// node adds one id.
 pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
@@ -98,8 +100,8 @@ pub struct State {
     pub changes: u64,
     /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
     pub requested_changes: u64,
-    /// The value of the counter [`Self::requested_changes`] when the latest ring was computed. Later requests need
-    /// another ring.
+    /// The value that [`Self::requested_changes`] had when the latest ring was computed. If that counter is now higher,
+    /// the ring is outdated and a new one must be computed.
     pub planned_changes: u64,
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
@@ -111,7 +113,8 @@ pub struct State {
     pub default_resolver: String,
     /// Content hash of the resolver that the default keyspace gets when the cluster is formed.
     pub default_resolver_hash: Option<ResolverHash>,
-    /// The ids of each member's previous starts (boot ids), oldest first and at most [`SUPERSEDED_MAX`].
+    /// For each member, the random ids (boot ids) that identified its earlier starts. Oldest first, and at most
+    /// [`SUPERSEDED_MAX`].
     pub superseded: BTreeMap<NodeId, Vec<u128>>,
     /// Installed plugins, by content hash.
     pub plugins: BTreeMap<ResolverHash, Plugin>,
@@ -127,14 +130,15 @@ pub struct State {
     /// The feature level that all members support, at most [`LEVEL`]. It determines which log entries, rules and
     /// formats nodes may use.
     pub level: u32,
-    /// The epoch in which each plugin's temporary quarantine began. A plugin gets only one temporary quarantine.
+    /// For each plugin that has had a temporary quarantine, the epoch in which that quarantine began. If such a plugin
+    /// is quarantined again, it stays so until an operator releases it.
     pub pauses: BTreeMap<ResolverHash, Epoch>,
     /// Users and their rights.
     pub access: Access,
     /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
-    /// The limits up to which tombstone GC may delete expired values and the tombstones of causal keyspaces. Used
-    /// from the feature level [`PURGE_LEVEL`] on.
+    /// The limits up to which GC may delete expired values, and the tombstones of causal keyspaces. Unused until the
+    /// cluster reaches the feature level [`PURGE_LEVEL`].
     pub horizons: Horizons,
 }
 
@@ -153,11 +157,11 @@ pub enum Entry {
         resolver: String,
         resolver_hash: ResolverHash,
     },
-    /// Registers a node that joins or has restarted. Records its addresses, and assigns its next incarnation (start
-    /// number).
+    /// Registers a node that joins or has restarted. Records the node's addresses, and gives it a new, higher
+    /// incarnation number.
     ///
-    /// Idempotent: a repeated entry for the same start (`boot_id`) gets the same number, so a proposer can retry after
-    /// a timeout.
+    /// The entry is idempotent, so the proposer can retry after a timeout: a repeat with the same `boot_id` gets the
+    /// same incarnation number.
     Open {
         node: NodeId,
         /// Random id of the node's data directory.
@@ -169,8 +173,8 @@ pub enum Entry {
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// The random ids of the node's recent starts, read from its data directory. If they lack the start that the
-        /// cluster recorded last, the directory is an old copy.
+        /// The random ids of the node's recent starts, read from its data directory. The cluster remembers the id of
+        /// the node's last accepted start. If that id is missing here, the directory is an outdated copy.
         boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
@@ -194,8 +198,8 @@ pub enum Entry {
     /// Starts the move to a new ring. The leader computes the ring ([`State::begin_entry`]), and every node verifies
     /// it.
     Begin {
-        /// The number of requests for a new ring ([`State::requested_changes`]) that had been made when the leader
-        /// computed this ring.
+        /// The value of [`State::requested_changes`] when the leader computed this ring. It tells which membership
+        /// requests the ring takes into account.
         requested_changes: u64,
         ring: Ring,
     },
@@ -206,7 +210,7 @@ pub enum Entry {
         node: NodeId,
         partitions: Vec<PartitionId>,
     },
-    /// A member confirms that it has applied the switch of reads to the new owners, for all moving partitions.
+    /// A member confirms that it knows that reads of the moved partitions now go to their new owners.
     Seen {
         /// The [`Change::id`] of the ring or replication change that the member reports on.
         change: u64,
@@ -255,21 +259,22 @@ pub enum Entry {
     /// A member reports to tombstone GC that it has no write or hint pending up to some epoch, and never will again.
     Drained {
         node: NodeId,
-        /// The start number of the reporting node. A report from before a restart is refused.
+        /// The incarnation of the reporting node, which rises at each restart. The report is refused if the node has
+        /// restarted since.
         incarnation: Incarnation,
-        /// An epoch and a timestamp. The reporting member has finished all writes and hints up to that epoch. In later
-        /// epochs, the member assigns only higher timestamps.
+        /// The progress that the member reports: an epoch and a timestamp. The member has finished all writes and hints
+        /// up to that epoch. All its writes in later epochs get timestamps above that timestamp.
         watermark: Watermark,
     },
     /// An owner reports to tombstone GC that it is in sync with the other owners of these partitions. It has all their
     /// records up to the epoch `closed`.
     Confirm {
         node: NodeId,
-        /// The epoch up to which the partitions' owners are in sync. The owners had stopped accepting writes from this
-        /// epoch before they compared their data.
+        /// The owners have the same records up to this epoch. Before they compared their data, they had stopped
+        /// accepting writes from this epoch or earlier.
         closed: Epoch,
-        /// The number of ring and replication changes ([`State::changes`]) that had begun when the owner compared its
-        /// data with the other owners. The report is refused if another change has begun since.
+        /// How many ring and replication changes ([`State::changes`]) had begun when the reporting owner compared its
+        /// data with the other owners. If another change has begun since, the report is outdated and is refused.
         changes: u64,
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
@@ -277,8 +282,8 @@ pub enum Entry {
     /// A node has deleted its data of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// The counter of ring and replication changes ([`State::changes`]) at the time of the node's scan for leftover
-        /// data. If the counter has risen since, this report is outdated and is refused.
+        /// How many ring and replication changes ([`State::changes`]) had begun when the node searched for data that it
+        /// does not own. If another change has begun since, the report is outdated and is refused.
         changes: u64,
     },
     /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
@@ -309,7 +314,8 @@ pub enum Entry {
     /// refused if a member has joined or restarted since then.
     Level {
         level: u32,
-        /// The members that support the new feature level, each with the id of its current start (boot id).
+        /// The members that support the new feature level, each with its boot id. The boot id changes when a member
+        /// restarts, possibly with another release.
         members: BTreeMap<NodeId, u128>,
     },
     /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
@@ -355,7 +361,7 @@ pub enum Entry {
         node: NodeId,
         incarnation: Incarnation,
         watermark: Watermark,
-        /// A Unix time in milliseconds that the member's wall clock has passed.
+        /// A reading of the member's wall clock, in Unix milliseconds.
         wall_ms: u64,
     },
 }
@@ -394,8 +400,8 @@ impl State {
         self.ring.is_none().then(|| (u32::try_from(self.members.len()).unwrap_or(u32::MAX), self.expect))
     }
 
-    /// Number of owners per partition in the ring. Before the first ring exists, this is the number of members, up to
-    /// [`RING_WIDTH_MAX`].
+    /// Number of owners that the ring lists for each partition. Before the first ring exists, returns the number of
+    /// members, capped at [`RING_WIDTH_MAX`].
     #[must_use]
     pub fn ring_width(&self) -> u8 {
         self.ring.as_ref().map_or_else(

@@ -60,20 +60,21 @@ impl Copies {
         self.r + self.w > self.n
     }
 
-    /// Whether nodes can switch to the replication settings `then` without coordination. N must stay the same, and R
-    /// and W may only stay or decrease.
+    /// Whether each node can switch to the N, R and W in `then` on its own, without coordination. N must stay the same,
+    /// and neither R nor W may rise.
     ///
-    /// Raising W needs coordination, because earlier writes may be on fewer than W owners. Raising R needs
-    /// coordination, because a node may keep using the old, smaller R for a while. If W were then lowered, that node's
-    /// read quorums could miss acknowledged writes.
+    /// Raising W needs coordination, because earlier writes may be on fewer than W owners.
+    ///
+    /// Raising R needs coordination, because a slow node could keep reading with the old R. The operator might then
+    /// lower W, relying on the higher R. The slow node's reads could then miss acknowledged writes.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
     }
 }
 
-/// The `host:port` addresses of a member. If another node takes over any of them, the member loses all its addresses
-/// until it rejoins.
+/// The `host:port` addresses of a member. If another node starts with one of these addresses, the cluster clears all of
+/// them. The member reports its addresses again when it rejoins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
     /// The address of the gRPC service for clients.
@@ -122,11 +123,13 @@ pub struct Keyspace {
     pub resolver: String,
     /// The content hash that identifies the keyspace's conflict resolver.
     pub resolver_hash: ResolverHash,
-    /// Whether the keyspace keeps siblings ([`Policy::causal`]). Fixed at creation, as it changes how dots are formed.
+    /// Whether the keyspace keeps concurrent writes as siblings ([`Policy::causal`]). It can't change after creation,
+    /// because the two kinds of keyspace assign version ids (dots) differently.
     pub causal: bool,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
-    /// The kind of the keyspace's resolver. A keyspace cannot gain, lose or change a data type after its creation.
+    /// The kind of the keyspace's resolver, such as a CRDT. Whether the keyspace uses a CRDT, and which one, is fixed
+    /// at creation.
     pub role: Role,
 }
 
@@ -137,11 +140,12 @@ pub enum PurgeRule {
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
-    /// GC may purge a record that has only tombstones, but only if the keyspace's resolver lets every later write win
-    /// against a tombstone. [`crate::replica::purge::yields_to_later_writes`] checks that condition.
+    /// GC may purge a record that has only tombstones, on one condition: in a conflict between a tombstone and a later
+    /// write, the keyspace's resolver must always choose the write. [`crate::replica::purge::yields_to_later_writes`]
+    /// checks this.
     IfResolverYields(ResolverHash),
-    /// GC may purge nothing, because the keyspace's plugin merges values. A tombstone may then affect the result of any
-    /// later write.
+    /// GC must keep all tombstones, because the keyspace's resolver merges values. A tombstone is an input to the
+    /// merge, so deleting it could change the result of a later write.
     Never,
 }
 
@@ -159,21 +163,22 @@ impl Keyspace {
         self.policy().typed()
     }
 
-    /// Whether both keyspaces have the same data type, in any version, or neither has a data type.
+    /// Whether both keyspaces use the same CRDT plugin, ignoring its version. Also true if neither uses a CRDT.
     #[must_use]
     pub fn is_of_same_type(&self, other: &Self) -> bool {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether values may have a TTL. Only last-write-wins and causal keyspaces allow that. In other keyspaces, an
-    /// expired value could win a conflict against a later write, and that write would disappear too.
+    /// Whether values may have a TTL. Only last-write-wins and causal keyspaces allow that. In other keyspaces, the
+    /// resolver might prefer an expired value to a newer write. The key would then read as missing, and the newer write
+    /// would be lost.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
         self.is_last_write_wins() || self.causal
     }
 
-    /// Whether the latest timestamp wins every conflict. A plugin can't pass for the built-in resolver `lww`, because a
-    /// plugin's name includes a version.
+    /// Whether the keyspace uses the built-in last-write-wins resolver, `lww`. Comparing the name is safe: a plugin's
+    /// name always ends in `@version`, so it can't equal `lww`.
     #[must_use]
     pub fn is_last_write_wins(&self) -> bool {
         self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
@@ -216,16 +221,16 @@ impl Keyspace {
         if self.typed() && !self.causal {
             return invalid("a keyspace with a data type must be causal".into());
         }
-        // A resolver that merges on read needs a causal keyspace. The client replaces the siblings by writing the
-        // merged value back with a causal context, and other keyspaces have no such context.
+        // A resolver that merges on read needs a causal keyspace. Such a resolver leaves the siblings in storage. They
+        // go away only when a client writes with a causal context, which only causal keyspaces support.
         if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
             ));
         }
-        // A keyspace whose resolver merges values on write can't have a TTL. An expired value could still win a later
-        // conflict, or be merged into a new value.
+        // A keyspace can't have a TTL if its resolver merges values on write. The resolver could choose an expired
+        // value over a newer one, or merge expired data into a new value.
         if self.role == Role::WriteMerger && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \

@@ -1,6 +1,7 @@
-//! Deserializes the entry inside an [`Entry::Signed`], and rejects a nested `Signed` entry.
+//! Deserializes the log entry inside an [`Entry::Signed`] wrapper, and rejects it if it is another `Signed` wrapper.
 //!
-//! Without this check, every three bytes of input could add a level of recursion, until the stack overflows.
+//! Without this check, malicious input could nest wrappers until the stack overflows. Each wrapper takes only three
+//! bytes.
 
 use super::Entry;
 use alloc::boxed::Box;

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 pub struct Plan {
     /// The epoch of this dry run. A request that cites it is refused if the epoch has changed since.
     pub epoch: Epoch,
-    /// The replication factor that the dry run assumes: the altered keyspace's N, or else the largest N of all
-    /// keyspaces.
+    /// The replication factor N that the dry run uses to count partition copies. For a keyspace change, it is that
+    /// keyspace's N. For a membership change, it is the largest N of all keyspaces.
     pub copies: u8,
     /// Number of partitions that at least one node must fetch.
     pub partitions: u32,

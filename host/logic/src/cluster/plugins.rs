@@ -27,7 +27,7 @@ pub const REASON_BYTES_MAX: usize = 1_024;
 pub struct Plugin {
     /// The name that the plugin declares.
     pub name: String,
-    /// The version that the plugin declares. With the name, it identifies one content hash until the plugin is removed.
+    /// The version that the plugin declares. Two installed plugins can't have both the same name and the same version.
     pub version: String,
     /// Size of the plugin's WebAssembly component, in bytes.
     pub bytes: u64,
@@ -246,10 +246,10 @@ impl State {
         Keyspace { quarantined: plugin.is_some_and(|plugin| plugin.quarantine.is_some()), ..keyspace.clone() }
     }
 
-    /// Marks a plugin as usable by keyspaces once all living members have fetched it. Returns the names of the newly
+    /// Marks each plugin that all living members have fetched as usable by keyspaces. Returns the names of the newly
     /// usable plugins.
     ///
-    /// A plugin can also become usable because the last member without the plugin has left the cluster.
+    /// This can happen without a new fetch, when the only member that lacked the plugin leaves the cluster.
     pub(super) fn arm_plugins(&mut self) -> Vec<String> {
         let gone = |plugin: &Plugin| plugin.holders.iter().any(|node| !self.members.contains_key(node));
         if self.plugins.values().any(gone) {

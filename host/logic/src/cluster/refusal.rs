@@ -89,7 +89,7 @@ pub enum Refusal {
         /// The plugin failure that caused the quarantine.
         reason: String,
     },
-    /// The author of an access control change lost the right to manage users before the change was applied.
+    /// The access control change is refused, because its author no longer has the right to manage users.
     #[error("permission denied: the right `users` was revoked before this change. Nothing was changed")]
     Forbidden,
     /// The name can't be reused yet: it belonged to a dropped keyspace, and some members have not applied the drop.

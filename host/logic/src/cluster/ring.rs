@@ -4,31 +4,35 @@
 //!
 //! # Goals
 //!
-//! 1. **Zone spread.** The owners of a partition are in different zones. With fewer zones than owners, the counts per
-//!    zone differ by at most one, as far as small zones have enough nodes. This holds for every prefix of the list,
-//!    because a keyspace with N = `n` uses the first `n` owners.
-//! 2. **Balance.** A node's share is proportional to its weight, rounded up or down. Every prefix is balanced as well
-//!    as the owner sets allow. Zone spread has priority: a small zone that every partition needs gets all partitions,
-//!    and only the remaining slots follow the weights.
+//! 1. **Zone spread.** The owners of a partition are in different zones. If there are fewer zones than owners, the
+//!    owners are spread over the zones as evenly as the zones' sizes allow. The same holds for the first `n` owners in
+//!    the list, for every `n`, because a keyspace with N = `n` uses only those.
+//! 2. **Balance.** A node's number of slots is proportional to its weight, rounded up or down. The first `n` positions
+//!    of the lists are balanced too, as far as reordering each list can achieve that. Zone spread has priority. For
+//!    example, a small zone may have to hold a copy of every partition. Only the remaining slots then follow the
+//!    weights.
 //! 3. **Minimal movement.** A slot keeps its owner if possible. Adding a node moves only that node's share.
 //! 4. **Scatter.** A node shares partitions with as many other nodes as possible. So a lost node is rebuilt from many
-//!    sources, and the loss of any two nodes affects few partitions. To have fewer sets of nodes whose joint failure
-//!    loses data (Cidon et al., "Copysets", 2013), use fewer partitions: each partition is one such set.
+//!    sources, and the loss of any two nodes affects few partitions. The cost is that each partition adds a set of
+//!    nodes whose joint failure loses data (Cidon et al., "Copysets", 2013). To have fewer such sets, use fewer
+//!    partitions.
 //!
 //! # Algorithm
 //!
-//! The exact solution is a minimum-cost flow (partition -> zone -> node), as in Garage. But 16,384 partitions and 1,000
-//! nodes make 16 million edges, so the solver uses the structure of the problem instead:
+//! The exact solution is a minimum-cost flow (partition -> zone -> node), which the Garage object store uses. But
+//! 16,384 partitions and 1,000 nodes make 16 million edges. So this solver takes three cheaper steps, one per module:
 //!
-//! - `share` computes the quota of each zone and node by water-filling: the slots per unit of weight rise until all
-//!   slots are used, and each zone and node stops at its cap. Quotas are rounded by largest remainder. Nodes that
-//!   already own the extra slot are rounded up first, so rounding alone never moves data.
-//! - `place` chooses the owners. Without a previous ring, it assigns each partition greedily to the nodes with the
-//!   largest unfilled fraction of their quota. A zone or node that must be in every remaining partition goes first,
-//!   which keeps the rest solvable (the Gale-Ryser theorem for degrees that differ by one). With a previous ring, nodes
-//!   above their quota give slots to nodes below it. The few slots without a direct taker move along shortest
-//!   augmenting paths, which prefer slots that move anyway.
-//! - `order` balances the positions by swaps within partitions, also along augmenting paths.
+//! - `share` computes how many slots each zone and node should get: its *quota*. It raises all quotas in proportion to
+//!   weight until every slot is used, and stops raising a quota at its maximum (water-filling). Quotas are rounded by
+//!   largest remainder. A node that already owns the extra slot is rounded up first, so rounding alone never moves
+//!   data.
+//! - `place` chooses the owners. For the first ring, it gives each partition to the nodes with the largest unfilled
+//!   fraction of their quota. A zone or node goes first if it needs all remaining partitions to fill its quota. That
+//!   keeps the rest solvable (the Gale-Ryser theorem for degrees that differ by one). For a later ring, nodes above
+//!   their quota give slots to nodes below it. If no such node can take a slot directly, the slot moves through a chain
+//!   of handovers (a shortest augmenting path). The chain prefers slots that move anyway.
+//! - `order` reorders each partition's list, so that each node gets its share of each position. It also uses augmenting
+//!   paths.
 //!
 //! The result does not depend on a clock, a random number or the order of the candidates. Hashes break ties.
 
@@ -238,9 +242,9 @@ impl Ring {
         self.iter().filter(|(_, owners)| owners.iter().take(usize::from(n)).any(|&owner| owner == node)).count()
     }
 
-    /// Combines this ring with the ring `next`. A partition keeps its current owners if `stays` returns true for it.
-    /// Otherwise it gets its owners from `next`. The number of owners per partition is the smaller of the two rings'
-    /// numbers.
+    /// Builds a ring that mixes this ring and `next`. A partition keeps its current owners if `stays` returns true for
+    /// it, and otherwise gets its owners from `next`. If one ring has more owners per partition, its lists are cut to
+    /// the length of the other's.
     #[must_use]
     pub fn blend(&self, next: &Self, stays: impl Fn(PartitionId) -> bool) -> Self {
         let width = self.width.min(next.width);

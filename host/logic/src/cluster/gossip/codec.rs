@@ -10,8 +10,9 @@ use foca::{Header, Member, Message, State};
 
 /// The identity of a member in the SWIM library (foca).
 ///
-/// A live node that gossip has declared down needs a new identity to rejoin. The node cannot raise its `incarnation`
-/// (start number), because the cluster assigns that number through Raft. So the node increments `renewal` instead.
+/// Once gossip declares an identity down, foca never accepts it again. So a node that was wrongly declared down needs a
+/// new identity to rejoin. It gets one by incrementing `renewal`. It can't increment `incarnation`, which the cluster
+/// assigns through Raft at each start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Identity {
     pub(super) node: NodeId,
@@ -19,8 +20,8 @@ pub(super) struct Identity {
     pub(super) renewal: u32,
 }
 
-/// Maximum number of times that a node rejoins gossip without a restart. No correct node comes near it, so higher
-/// counts are rejected.
+/// Maximum number of times that a running node can rejoin gossip after being wrongly declared down. A correct node
+/// never comes near this limit, so a higher count in a datagram is invalid.
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
@@ -138,13 +139,13 @@ mod kind {
     pub(super) const FEED: u8 = 8;
     pub(super) const GOSSIP: u8 = 9;
     pub(super) const TURN_UNDEAD: u8 = 10;
-    /// The type byte of the SWIM library's custom broadcast messages. They are not supported, so this byte appears only
-    /// in error values.
+    /// The type byte of the SWIM library's custom broadcast messages. This codec rejects such messages, and uses the
+    /// byte only to name their type in the error.
     pub(super) const BROADCAST: u8 = 11;
 }
 
-/// A staging buffer for one encoded header or member update. If the item does not fit in the datagram, the datagram
-/// must stay unchanged.
+/// A temporary buffer for encoding one header or membership update. The bytes are copied to the datagram only if they
+/// all fit, so a datagram never holds a partial item.
 struct Item {
     bytes: [u8; Self::BYTES_MAX],
     len: usize,

@@ -485,8 +485,8 @@ fn updates_about_non_members_and_other_incarnations_are_ignored() {
     assert_eq!(node.datagram(now, NodeId(1), one, &stranger, &mut Vec::new()), Err(Dropped::Stranger));
 }
 
-/// A forged gossip update declares a live member down, and overstates the member's rejoin counter. The member must
-/// still be able to prove that it is alive.
+/// A forged gossip update declares a live member down. It also claims that the member has rejoined more often than it
+/// has, so the member's real messages look outdated. The other nodes must still come to see the member as alive.
 #[test]
 fn a_node_recovers_from_a_down_update_with_a_false_renewal() {
     for renewal in [1, 1_000, RENEWALS_MAX - 1] {
@@ -548,7 +548,8 @@ proptest! {
         net.run_until(10 * SECOND, "the view is correct again", Net::is_true_view);
     }
 
-    /// Without validation, two forged datagrams would make the SWIM library declare a whole cluster dead.
+    /// Gossip from a non-member must be ignored. Otherwise two forged datagrams would be enough to make the SWIM
+    /// library declare every member dead.
     #[test]
     fn a_datagram_from_a_non_member_changes_nothing(node in 4u64.., incarnation: u64, renewal: u32) {
         let mut net = Net::new(3, 1);

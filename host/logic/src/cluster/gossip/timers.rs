@@ -57,11 +57,11 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Schedules a gossip timer for the time `at`. It replaces any pending timer of the same kind, which the SWIM
-    /// library no longer needs.
+    /// Schedules a gossip timer for the time `at`. The new timer replaces any pending timer of the same kind.
     ///
-    /// Exception: if the pending timer also has the same contents, the earlier deadline applies. Otherwise each failed
-    /// probe would postpone the time at which a suspected member is declared down.
+    /// Exception: if an identical timer is pending with an earlier deadline, that timer stays. Each failed probe of a
+    /// suspected member sets the same suspicion timer again. Replacing that timer would keep postponing the moment at
+    /// which the member is declared down.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {
