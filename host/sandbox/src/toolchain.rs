@@ -45,9 +45,9 @@ const PROFILE: [(&str, &str); 6] = [
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// The WebAssembly linker for Debian's Rust toolchain, whose packages omit rustc's own linker.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
-/// A shell script that wraps rustc and removes the project's path from the compiled plugins. The script adds
-/// `--remap-path-prefix` without cargo seeing the flag. Otherwise each project would have different flags, and cargo
-/// would rebuild the standard library for each project.
+/// A shell script that wraps rustc and removes the project's path from the compiled plugins. It adds
+/// `--remap-path-prefix`, whose value differs for each project. If cargo saw that flag, it would rebuild the standard
+/// library for each project.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
@@ -113,8 +113,8 @@ fn debian_lacks() -> Vec<&'static str> {
 }
 
 impl Toolchain {
-    /// Whether this toolchain compiles the standard library from source when it builds a plugin. If so, plugin projects
-    /// may share a cargo target directory. Otherwise each project needs its own.
+    /// Whether this toolchain compiles the standard library from source. Only such a toolchain supports one cargo
+    /// target directory for several plugin projects.
     #[must_use]
     pub fn builds_std(&self) -> bool {
         self.build_std
@@ -155,8 +155,8 @@ impl Toolchain {
             // Debian ships the standard library for WebAssembly as source only. Compiling the library needs an unstable
             // cargo feature.
             cargo.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
-            // Detect changed sources by checksum. Modification times are unreliable, because projects that share a
-            // target directory may have crates with equal names.
+            // Make cargo detect changed sources by checksum instead of modification time. Projects share a target
+            // directory, and two of them may have crates with the same name.
             cargo.args(["-Z", "checksum-freshness"]);
             cargo.env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", DEBIAN_LINKER);
         }
@@ -164,8 +164,8 @@ impl Toolchain {
     }
 }
 
-/// Deletes the `.wasm` files of earlier builds from the shared target directory. Two projects can produce the same file
-/// name, so cargo could mistake another project's file for an up-to-date build.
+/// Deletes the `.wasm` files of earlier builds from the shared target directory. Two projects can produce files with
+/// the same name, and cargo could take the other project's file as up to date.
 fn remove_modules(target_dir: &Path) -> io::Result<()> {
     let files = fs::read_dir(target_dir.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
     let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));

@@ -1,8 +1,10 @@
-//! Runs value adapters: plugins that encode (`pack`) and decode (`unpack`) values between the node and its storage
-//! engine. Each group commit is one plugin call, and so is each page of entries that is read.
+//! Runs value adapters: plugins that encode (`pack`) values before they are stored, and decode (`unpack`) them when
+//! they are read.
 //!
-//! The host validates only the shape of the output: the number of values, and the size limit from the plugin contract.
-//! The reader of a value is responsible for checking that the value is unchanged.
+//! Values are passed in batches. One plugin call encodes all values of a group commit, or decodes a page of entries.
+//!
+//! The host checks only that the plugin returns the right number of values, and that they are within the size limit. It
+//! does not check that a decoded value equals the original. The code that reads the value must do that.
 
 use crate::bindings::storage_adapter::values as wit;
 use crate::builtin;
@@ -30,10 +32,11 @@ const RANDOM_BYTES_MAX: u32 = 64;
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of bytes that a storage adapter may add to a value when encoding it.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
-/// The size limit for the output of one adapter call. The limit leaves space for values to grow as several adapters
-/// encode them in turn.
+/// The size limit for the output of one call to a storage adapter. It has headroom, because each adapter in a chain may
+/// make the values larger.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The maximum number of idle instances per built-in adapter: one for the writer thread and one for each reader thread.
+/// The maximum number of idle plugin instances that are kept per built-in adapter. This is enough for the writer thread
+/// and all reader threads.
 const WARM_MAX: usize = 8;
 
 /// The parts of the sandbox that are needed to open an adapter.
@@ -232,14 +235,14 @@ impl ValueAdapter {
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// Counts stored values whose encryption key or format the adapter does not recognize. A single such value suggests
-    /// a bit flip in the stored id of the encryption key. Many such values suggest that the adapter changed its format
-    /// but kept the format's name.
+    /// Counts stored values that name an encryption key or format which the adapter does not know. One such value is
+    /// probably a bit flip in the stored key id. Many such values suggest that a new version of the adapter changed its
+    /// format without renaming the format.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;
-        // Log only when the number of unrecognized values reaches a power of two. Every read of such a value is counted
-        // again until the value is repaired.
+        // Log a warning only when the count of undecodable values reaches a power of two. Each read of such a value
+        // raises the count, until the value is repaired.
         if foreign.checked_ilog2() > before.checked_ilog2() {
             tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
         }

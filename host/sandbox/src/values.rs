@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-/// Limits how often a resolver may reread its input. One call may read the total size of the conflicting values this
-/// many times.
+/// The most bytes that a resolver plugin may read in one call, as a multiple of the total size of the conflicting
+/// values.
 const READS_MAX: u64 = 4;
-/// A margin that is added to two limits of a resolver plugin:
-/// - The number of bytes that the plugin may read in one call.
-/// - The size of a merged value, which is otherwise limited to the combined size of the siblings.
+/// Extra bytes that a resolver plugin is allowed, on top of two limits that depend on the size of the conflicting
+/// values:
+/// - How many bytes the plugin may read in one call.
+/// - How large a merged value may be. The base limit is the combined size of the conflicting values.
 pub(crate) const SLACK_BYTES: usize = 64 << 10;
 
 /// A key and the values of its conflicting versions, sorted by the dots of the versions.

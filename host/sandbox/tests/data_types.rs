@@ -198,7 +198,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
     for error in beyond {
         assert!(matches!(error, Err(DataTypeError::TooLarge { .. })), "{error:?}");
     }
-    // A CRDT state above the size limit is still valid, but an update must not produce such a state.
+    // The sandbox accepts an existing CRDT state that is above the size limit. But it rejects an update whose result is
+    // above the limit.
     assert!(by_hand.validate(&long).is_ok());
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
@@ -206,8 +207,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // Encode the or-set's causal context first. Item `n` was added by `node` with the write counter `n`, so the context
-    // covers the counters in the range `items`.
+    // An encoded or-set starts with its causal context. Item `n` has the dot (`node`, `n`), so the context is one range
+    // of counters: `items`.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -218,8 +219,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // This test checks that a large value does not get the or-set plugin suspended. Built-in plugins are never
-    // suspended, so install the or-set as an uploaded plugin.
+    // The sandbox never suspends a built-in plugin. So install the or-set as an uploaded plugin, to test that a large
+    // value does not get it suspended.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))

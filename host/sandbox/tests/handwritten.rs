@@ -152,8 +152,8 @@ const ADAPTER: &Interface = &Interface {
 
 /// Wraps a core WebAssembly module in a component. The module's exports must be named `<interface>#<function>`.
 ///
-/// A component can export a function only if it also exports the function's types by name. So the wrapper has an inner
-/// component, which imports the functions and exports them again with their types.
+/// The component model requires that the types of an exported function are exported too, by name. To meet that rule,
+/// the wrapper passes the functions through an inner component, which exports them together with their types.
 fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     let each = |list: &[(&str, &str)], write: &dyn Fn(&str, &str) -> String| -> String {
         list.iter().map(|(name, what)| write(name, what)).collect()

@@ -7,7 +7,8 @@ const COMMON: &str = include_str!("../../../proto/plugin/common.wit");
 /// The current WIT contracts for plugins.
 pub(crate) const RESOLVER: &str = include_str!("../../../proto/plugin/resolver.wit");
 pub(crate) const DATATYPE: &str = include_str!("../../../proto/plugin/datatype.wit");
-/// The first released version of the WIT contract for resolvers. Plugins built against it must always load.
+/// The first released version of the WebAssembly interface (WIT) for resolvers. Plugins built against this version must
+/// keep working.
 pub(crate) const RESOLVER_0_1_0: &str = include_str!("../../../proto/past/resolver-0.1.0.wit");
 
 pub(crate) const STORAGE_ADAPTER: &str = include_str!("../../../proto/plugin/storage-adapter.wit");
@@ -24,8 +25,8 @@ const REALLOC: &str = r#"
             (i32.sub (i32.const 0) (local.get $align))))
         (global.set $next (i32.add (local.get $at) (local.get $size)))
         (local.get $at))"#;
-/// WebAssembly data segments that put the result of a plugin's `describe` at address 16. The result points to the name
-/// at address 128 and the version at address 120.
+/// WebAssembly data segments with the fixed result of the plugin's `describe` function. The result is at address 16,
+/// the plugin's name at address 128, and its version at address 120.
 const ABOUT: &str = r#"
     (data (i32.const 16) "\80\00\00\00\07\00\00\00\78\00\00\00\01\00\00\00")
     (data (i32.const 120) "1")
@@ -75,8 +76,8 @@ pub(crate) fn value_resolver(body: &str) -> Vec<u8> {
     value_resolver_with(ANSWERS, body)
 }
 
-/// Builds a resolver plugin from two pieces of WebAssembly code. `by_metadata` resolves conflicts from the metadata of
-/// their versions, and `body` resolves one conflict from its values.
+/// Builds a resolver plugin from two pieces of WebAssembly code. `by_metadata` is the code that sees only the metadata
+/// of conflicting versions. `body` is the code that also reads their values.
 pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     let imports = r#"
         (import "my-key-store:resolver/siblings@0.1.1" "key" (func $key (param i32)))
@@ -102,8 +103,8 @@ pub(crate) fn value_resolver_with(by_metadata: &str, body: &str) -> Vec<u8> {
     )
 }
 
-/// Builds a data type plugin whose `update` and `merge` run the WebAssembly code `body`. The plugin's other operations
-/// return the address 256. The zeroes at that address encode an empty, successful result.
+/// Builds a CRDT plugin for tests. Its `update` and `merge` run the WebAssembly code `body`. Its other operations
+/// succeed with an empty result: they return the address 256, where the memory is all zeroes.
 pub(crate) fn data_type(body: &str) -> Vec<u8> {
     let functions = format!(
         r#"(func $deeper (param i32) (result i32) (i32.add (i32.const 1) (call $deeper (local.get 0))))
@@ -123,8 +124,8 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
 /// host function `$create` to create a file.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
-    // The plugin's functions report success by returning the address 256. The memory there is all zeroes, which encodes
-    // an empty `ok` for every result type.
+    // The plugin's functions return a pointer to their result. Address 256 holds only zeroes, which every result type
+    // reads as success with no data.
     let engine = "my-key-store:storage-engine/engine@0.1.0";
     let batch = "(param i32)".repeat(12);
     let functions = format!(
@@ -141,15 +142,15 @@ pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     component(STORAGE_ENGINE, "storage-engine", create, &functions)
 }
 
-/// Builds a storage adapter that selects the engine fjall and does not intercept values.
+/// Builds a storage adapter plugin that only selects fjall as the storage engine. It does not transform values.
 pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// Returns WebAssembly code for a storage adapter that always selects the same storage engine and settings. The
-/// engine's name is the first `engine_bytes` bytes of "fjall". The adapter's result is stored at address 256.
+/// Returns WebAssembly code for a storage adapter whose `open` always returns the same engine name and settings, stored
+/// at address 256. The name is "fjall", cut to `engine_bytes` bytes.
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
-    // The engine settings ask for two worker threads, and for zero bytes of cache and memtables.
+    // The returned engine settings are: two worker threads, a cache size of 0, and a memtable size of 0.
     format!(
         r#"(data (i32.const 256) "\00\00\00\00\00\00\00\00\00\02\00\00\{engine_bytes:02x}\00\00\00\{sees:02x}")
         (data (i32.const 308) "\02")
@@ -165,8 +166,8 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The adapter's `start` function returns a constant success result, stored at address 600. The result has empty
-    // settings and requests no random bytes. The name of the storage format is at address 640.
+    // The adapter's `start` function returns a fixed result at address 600. That result means success, with empty
+    // settings and no request for random bytes. It points to the name of the adapter's storage format at address 640.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -27,7 +27,7 @@ fn store_options(engine: Arc<StorageEngine>, directory: &Path) -> Options {
     Options { directory: directory.join("store"), engine, components, reserve_bytes: 0, ..Options::default() }
 }
 
-/// An empty directory that rejects every file name.
+/// A mock of a plugin engine's directory. It is empty, and every attempt to access a file fails.
 struct NoFiles;
 
 impl Files for NoFiles {

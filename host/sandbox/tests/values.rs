@@ -63,8 +63,8 @@ fn by_value_verdicts_are_returned_unchanged() {
 #[test]
 fn values_and_the_key_can_be_read_whole_and_in_pieces() {
     let (_home, sandbox) = sandbox();
-    // The test plugin calls one host function, and returns that function's result as the merged value. The host
-    // function writes the pointer and length of its result to address 80.
+    // The test plugin calls one host function, and returns the result as the merged value. The host stores the pointer
+    // and length of that result at address 80 of the plugin's memory.
     let merged = verdict(3, "(i32.load (i32.const 80))", 3);
     for (read, expected) in [
         ("(call $value (i32.const 1) (i32.const 80))", "two"),

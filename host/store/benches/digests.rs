@@ -85,7 +85,7 @@ impl HoldsDigests for NodeDigests {
     }
 }
 
-/// A cache of record metadata, with the same size as a node's.
+/// A cache of record metadata. It has the same capacity as the cache in a real node.
 struct CachedMeta(Mutex<MetaTable>);
 
 impl CachedMeta {

@@ -1,10 +1,12 @@
 //! Detects at startup that the disk has lost synced writes, by means of numbered marker records (beacons).
 //!
 //! An LSM engine replays its journal up to the first invalid record, and treats the rest as a torn write. That is
-//! correct after a power cut. But after a bit flip in the middle of the journal, it silently drops acknowledged writes.
+//! correct after a power cut. But after a bit flip in the middle of the journal, the engine silently drops acknowledged
+//! writes.
 //!
-//! So about once a second, a batch also writes a numbered *beacon* to every table. After the next fsync, the number is
-//! written to the file `floor`. If a table has an older beacon than that file at startup, the store reports corruption.
+//! So about once a second, the store adds a *beacon* with the next number to every table. After the next fsync, it
+//! saves that number in a separate file, `floor`. At startup, every table must have a beacon with at least the saved
+//! number. Otherwise the store reports corruption.
 
 use crate::engine::KEYS_END;
 use bytes::Bytes;
@@ -21,8 +23,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// last synced beacon is not detected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// Size of the file that detects lost writes, bytes. The file holds the number of the last synced marker record, and a
-/// hash of that number. A disk writes so few bytes atomically.
+/// Size in bytes of the file that detects lost writes. The file holds the number of the last synced marker record, and
+/// a hash of that number. It is small enough for the disk to write it atomically.
 const FILE_BYTES: usize = 16;
 
 /// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
@@ -39,8 +41,8 @@ impl Beacons {
     /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
     pub(crate) const FILE: &str = "floor";
 
-    /// Reads the number of the last synced marker record from `path`. A missing or torn file counts as 0, which
-    /// disables the check for lost writes.
+    /// Reads from `path` the number of the last marker record that was synced. The startup check for lost writes
+    /// expects that record. Returns 0 if the file is missing or torn, which disables the check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut stored = [0; FILE_BYTES];
@@ -101,8 +103,8 @@ impl Beacons {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // Only log a failure to save the number of the last synced marker record (beacon). With an outdated number, the
-        // startup check may miss lost writes, but never raises a false alarm.
+        // If the number of the last synced marker record (beacon) can't be saved, log the error and continue. With an
+        // older number, the check at startup may miss lost writes, but it never raises a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -32,11 +32,13 @@ const PART_BYTES: usize = 1 << 20;
 /// Maximum total bytes of the values in one call to an adapter, measured before encoding.
 const CALL_BYTES: usize = 1 << 20;
 
-/// Entries that a scan decodes in its first adapter call (`MIN`). The number doubles with each call, up to `MAX`.
+/// A scan passes entries to the adapters in batches. The first batch has `MIN` entries, and the size doubles with each
+/// batch, up to `MAX`.
 const PAGE_ROWS_MIN: usize = 16;
 const PAGE_ROWS_MAX: usize = 512;
 
-/// First byte of a stored value: `WHOLE` if the adapters encoded it in one piece, and `PARTS` if it was split.
+/// The first byte of a stored value. It is `WHOLE` if the value is in one piece, and `PARTS` if the value was split
+/// into separately encoded parts.
 const WHOLE: u8 = 1;
 const PARTS: u8 = 2;
 
@@ -221,7 +223,7 @@ fn covers(table: Table, key: &[u8]) -> bool {
     is_users && key < KEYS_END
 }
 
-/// Whether a scan of `table` up to `end` can include values that pass through the adapters.
+/// Whether a scan of `table` that stops at `end` may return values that the storage adapters must decode.
 fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     match table {
         Table::Records | Table::Hints => true,
@@ -320,8 +322,8 @@ impl<'a> Stored<'a> {
 
     /// Joins the decoded parts of a value. Returns `None` if a part could not be decoded, or the total length is wrong.
     ///
-    /// A part that names an unknown encryption key or format counts as corrupt too. A wrong configuration can't be the
-    /// cause, because the store checks its key and format when it opens.
+    /// A part with an unknown encryption key or format is treated as corrupt, not as a configuration error. The store
+    /// has already verified the configured key and format when it opened.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
         let mut whole = true;
@@ -371,7 +373,8 @@ struct Page {
 }
 
 impl Page {
-    /// Adds a scanned entry to the group that is decoded next. Returns false if the group is full afterwards.
+    /// Adds a scanned entry to the batch that the adapters decode next. Returns whether the batch has room for more
+    /// entries.
     fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes = self.bytes.saturating_add(value.len().max(unpacked_bytes(value).unwrap_or(0)));
         self.entries.push((key.to_vec(), value.to_vec()));

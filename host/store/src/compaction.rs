@@ -1,4 +1,5 @@
-//! What an engine gets for a compaction that reclaims space: the tables, a rate limit, a disk budget, a stop signal.
+//! The parameters of a compaction that frees disk space: the tables to compact, a rate limit, a limit on the disk space
+//! to use, and a stop signal.
 
 use crate::mutex::lock;
 use crate::space::SpaceMonitor;
@@ -55,8 +56,8 @@ impl Closing {
 pub(crate) struct Plan {
     /// The tables to rewrite without their deleted data.
     pub(crate) tables: Vec<Table>,
-    /// The size in bytes from which the compaction also replaces the journal (write-ahead log). `None`: keep the
-    /// journal.
+    /// The compaction also discards the journal (write-ahead log) and starts a new one, if the journal has at least
+    /// this many bytes. `None`: always keep the journal.
     pub(crate) journal_bytes_min: Option<u64>,
 }
 

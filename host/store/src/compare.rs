@@ -130,7 +130,7 @@ pub(crate) fn compare(
     let Some(table) = cursor.table() else { return Ok(compared) };
     let ours = page(store, table, cursor.start(), bytes_max).map_err(|e| (Side::Store, e))?;
     let theirs = page(shadow, table, cursor.start(), bytes_max).map_err(|e| (Side::Shadow, e))?;
-    // The pages of the two stores may end at different keys. Compare up to the lower key, which both pages reach.
+    // The entries read from the two stores may end at different keys. Compare only up to the lower of those two keys.
     let last = ours.last.iter().chain(&theirs.last).min().cloned();
     let seen = |(key, _): &(Bytes, Bytes)| last.as_ref().is_none_or(|last| key <= last);
     let mut ours = ours.entries.into_iter().filter(seen).peekable();

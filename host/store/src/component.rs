@@ -1,15 +1,16 @@
 //! Runs a WebAssembly plugin as the storage engine. The host provides the plugin's files and serializes all calls to
 //! it.
 //!
-//! The host takes over two tasks that would be slow in the sandbox, or that it does not trust a plugin with:
-//! - *Durability.* The plugin writes each batch to its files, and the host syncs them concurrently with other calls. So
-//!   reads never wait for a writer's fsync.
-//! - *Maintenance.* A host thread calls the plugin for one slice of work at a time, and then pauses as long as the
-//!   slice took.
+//! Two tasks are too slow or too critical to leave to the plugin, so the host controls them:
+//! - *Durability.* The plugin writes each batch to its files, and the host runs the fsync. Other calls to the plugin
+//!   continue meanwhile, so reads never wait for an fsync.
+//! - *Maintenance.* A host thread calls the plugin to do a small amount of background work, and then pauses for as long
+//!   as the call took.
 //!
-//! A trap or a timeout of the plugin stops the store, like a failed fsync. A new instance could safely open the files.
-//! But the outcome of the last batch would be unknown, open snapshots would be lost, and the fault would probably
-//! recur. A restart of the node recovers on the one tested path, and other replicas serve requests meanwhile.
+//! If the plugin traps or times out, the store stops, as it does after a failed fsync. The host does not start a new
+//! plugin instance, although that instance could safely open the files. The outcome of the last batch would be unknown,
+//! open snapshots would be lost, and the fault would probably recur. Instead, a restart of the node runs the normal,
+//! tested crash recovery. Other replicas serve requests meanwhile.
 
 mod directory;
 
@@ -52,7 +53,8 @@ struct Shared {
     /// The record count and the write backlog that the plugin last reported. `pressure` holds the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
-    /// Set while a rate-limited compaction calls the plugin's maintenance function. The maintenance thread then pauses.
+    /// True while a compaction is calling the plugin's maintenance function. The background thread that normally calls
+    /// that function pauses meanwhile.
     is_compacting: AtomicBool,
     closing: Closing,
 }
@@ -93,8 +95,8 @@ impl Component {
 
     /// Runs the plugin's maintenance as if the disk were nearly full, which makes a plugin free all the space it can.
     fn maintain_urgently(&self, compaction: &Compaction) -> Result<(), StoreError> {
-        // Under constant overwrites, a plugin's maintenance never ends. So allow only enough calls to process and
-        // delete each of its files twice.
+        // While clients keep overwriting keys, the plugin always has more to compact. So bound the loop: allow enough
+        // calls for two passes over all of the plugin's files.
         let files = fs::read_dir(&self.directory).map_or(0, Iterator::count) as u64;
         for _ in 0..2 * (self.disk_bytes() / MAINTAIN_BYTES + files + 1) {
             let is_exhausted = compaction.space.level() == FreeSpace::Exhausted;
@@ -262,7 +264,8 @@ impl Engine for Component {
     }
 
     fn usage(&self, table: Table) -> Usage {
-        // A plugin reports neither tombstones nor the sizes of its tables, so all its files count as records.
+        // A plugin engine reports no sizes per table and no tombstone counts. So attribute all its disk usage to the
+        // table of user records.
         Usage { bytes: if table == Table::Records { self.disk_bytes() } else { 0 }, ..Usage::default() }
     }
 

@@ -16,7 +16,8 @@ pub const VALUE_BYTES_MAX: usize = 256 << 20;
 /// Exclusive upper bound of callers' keys. The store reserves higher keys for its markers that detect lost writes.
 pub const KEYS_END: &[u8] = &[0xff; 16];
 
-/// Bytes counted for each change in addition to its key and value, so that a flood of deletes is throttled too.
+/// A fixed overhead in bytes that is added to the size of each put or delete. Without it, a flood of deletes would
+/// hardly be throttled.
 const CHANGE_BYTES: usize = 64;
 
 /// A bulk copy pauses while the write backlog ([`Engine::pressure`]) of the target engine is above this value.
@@ -83,8 +84,8 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// fails. Some space may have been freed.
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError>;
 
-    /// Aborts a running [`Self::compact`] when the store closes. No writes follow this call. An engine needs this
-    /// method only if its compaction can't check whether the store is closing.
+    /// Aborts a running [`Self::compact`]. Called when the store closes, after the last write. An engine must implement
+    /// this only if its compaction can't poll for the shutdown itself.
     fn interrupt_compaction(&self) {}
 }
 

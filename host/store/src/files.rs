@@ -15,7 +15,7 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 /// The unit in which the operating system reports the allocated size of a file, bytes.
 const BLOCK_BYTES: u64 = 512;
 
-/// A measured directory size is reused for this many times the duration of the measurement.
+/// A measurement of a directory's size stays cached for this many times as long as it took.
 const REUSE_FACTOR: u32 = 100;
 
 /// Makes the entries of `directory` durable with an fsync.
@@ -90,7 +90,8 @@ impl DirectorySize {
         Self { directory: directory.canonicalize().unwrap_or_else(|_| directory.to_owned()), last: Mutex::new(None) }
     }
 
-    /// Returns the disk usage in bytes, possibly cached. If `generation` differs from the last call, measures again.
+    /// Returns the directory's disk usage in bytes. Reuses a recent measurement, unless the caller passes a different
+    /// `generation` than last time.
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
         let (mut last, began) = (lock(&self.last), Instant::now());
         if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {

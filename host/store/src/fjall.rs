@@ -1,21 +1,22 @@
-//! The fjall engine, an LSM tree in Rust. Each table of the store is one fjall keyspace.
+//! The storage engine based on fjall, an LSM tree library in Rust. Each table of the store is one fjall keyspace.
 //!
 //! This module works around these properties of fjall:
-//! - Readers without a snapshot see a batch key by key, so every read here takes a snapshot. A flush or compaction also
-//!   exposes a partial batch to new snapshots, so the guard takes its snapshots between two batches.
-//! - A failed write, sync or worker poisons the database. That stops the store, as does a failure of a thread that this
-//!   module starts.
-//! - fjall panics on some corrupt files. A panic during an open or a read is reported as corruption.
-//! - A writer sleeps in steps of 100 ms while a keyspace has 4 full memtables, and spins from 20 sorted runs in level 0
-//!   on. [`Fjall::pressure`] reaches 1 before either happens.
-//! - Writers block while fjall syncs the journal before each flush: see [`journal_sync`].
-//! - fjall writes and deletes whole table files at once, and may leave level 0 full: see [`maintenance`].
-//! - A journal is only deleted after all keyspaces have flushed its entries. A size limit forces idle keyspaces to
-//!   flush.
+//! - A reader without a snapshot can see half of a write batch. So every read here takes a snapshot.
+//! - During a flush or compaction, even a new snapshot can contain half of a batch. So the store takes its snapshots
+//!   between two batches.
+//! - After a failed write, fsync or background task, fjall is unusable. The store then stops. It also stops if one of
+//!   this module's threads fails.
+//! - fjall panics on some corrupt files. This module reports a panic during an open or a read as corruption.
+//! - fjall stalls writers abruptly. They sleep in steps of 100 ms while a keyspace has 4 full memtables, and spin while
+//!   level 0 has 20 or more sorted runs. [`Fjall::pressure`] reports a full backlog before either happens.
+//! - Writers block while fjall syncs its journal before each flush: see [`journal_sync`].
+//! - fjall writes and deletes SSTables in bursts of I/O, and may leave level 0 full: see [`maintenance`].
+//! - fjall deletes a journal only after all keyspaces have flushed the journal's entries. So a limit on the total size
+//!   of the journals forces idle keyspaces to flush.
 //! - fjall compacts and deletes files only in response to writes: see [`rewrite`].
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
-//! - Key-value separation (as in WiscKey and Badger) is disabled. Overwritten values are only freed by a compaction of
-//!   all table files that refer to their blob file. With many table files, that compaction never happens.
+//! - fjall can store large values in blob files, like WiscKey, but this module disables that. fjall frees a blob file
+//!   only when one compaction covers all SSTables that refer to it. In a large store, that never happens.
 
 mod compactor;
 mod maintenance;
@@ -49,15 +50,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use write_back::{PacingFilter, WriteBack};
 
-/// All keyspaces flush when fjall's full journals total this many bytes. The value is fjall's minimum, and the size of
-/// one journal. Replaying journals takes most of the startup time, and this limit usually leaves only one to replay.
+/// When fjall's full journals total this many bytes, fjall flushes all keyspaces so that it can delete the journals.
+/// The value is the size of one journal, and the lowest that fjall accepts. Startup then usually replays only one
+/// journal, and that replay is most of the startup time.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
-/// Minimum number of fjall workers.
+/// Minimum number of fjall's worker threads.
 ///
-/// fjall's first worker never compacts. While all other workers are busy, the first worker requeues pending compactions
-/// in a loop that takes a whole core. With two workers, that loop runs throughout every long compaction. With four
-/// workers, it hardly ever runs.
+/// fjall's first worker never runs a compaction, and puts it back in the queue instead. If all other workers are busy,
+/// the first worker repeats this in a loop and uses a whole core. With two workers, that happens during every long
+/// compaction. With four workers, it is rare.
 const WORKERS_MIN: usize = 4;
 
 /// Size of fjall's cache of file descriptors. An evicted file is reopened when it is read.
@@ -66,8 +68,9 @@ const FILES_MAX: usize = 512;
 /// Upper limit of the target size of a table file (SSTable), bytes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// Number of SSTables that compactions may write before their inputs are deleted. Three compactions run at once: the
-/// one from level 0 writes about 6 files, and two on deeper levels about 9 each.
+/// The number of SSTables for which compactions need free disk space, because they write their output before they
+/// delete their input. Three compactions can run at once. The one on level 0 writes about 6 files, and the other two
+/// about 9 each.
 const COMPACTED_TABLES: u64 = 24;
 
 /// Flush backlog, in memtables, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself blocks
@@ -215,8 +218,8 @@ impl Fjall {
         self.journal_sync.wrote(bytes)
     }
 
-    /// Rotates memtables that are well above the configured size. fjall itself uses the size that the store was created
-    /// with, which may be larger.
+    /// Rotates each memtable that is well above the configured size, so that fjall flushes it. fjall's own threshold is
+    /// fixed when the store is created, and may be larger than the configured size.
     fn rotate_oversized(&self) -> Result<(), fjall::Error> {
         for keyspace in Table::ALL.map(|table| self.tables.of(table)) {
             if keyspace.tree.active_memtable().size() > self.memtable_bytes + self.memtable_bytes / 4 {
@@ -234,14 +237,14 @@ impl Fjall {
     }
 }
 
-/// Target size of an SSTable, bytes. Level 1 holds 4 such files, which is the amount that one compaction of level 0
-/// adds. So a compaction of level 0 writes each byte about twice.
+/// Target size of an SSTable in bytes: two memtables, up to a limit. Level 1 holds 4 SSTables, about as much data as a
+/// compaction of level 0 brings in. That compaction also rewrites level 1, so its write amplification is about 2.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
 
-/// Returns the free bytes that compactions may need. A compaction that runs out of space stops the database and the
-/// node.
+/// Returns the free disk space that fjall's compactions may need, in bytes. If a compaction runs out of space, the node
+/// stops.
 pub(crate) fn compaction_bytes(options: &Options) -> u64 {
     COMPACTED_TABLES * table_bytes(options)
 }
@@ -360,9 +363,9 @@ impl Engine for Fjall {
     fn sync(&self) -> Result<(), StoreError> {
         // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
         self.journal_sync.sync()?;
-        // `persist` writes nothing here. It only checks whether a worker thread of fjall has failed, for example on a
-        // journal that the fsync above did not cover. The check misses a failure only if the worker has not recorded it
-        // yet.
+        // `persist` has nothing left to write here. It is called because it returns an error if one of fjall's worker
+        // threads has failed. A worker may have failed to sync another journal file than the one synced above. A
+        // failure that the worker has not recorded yet is missed.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

@@ -45,7 +45,8 @@ pub(crate) struct Guard {
     reclaimer: Reclaimer,
     engine: Arc<dyn Engine>,
     disk: Option<Disk>,
-    /// The mirror engine, if any. Stopped on drop, as its thread holds references to `engine` and `write_lock`.
+    /// The shadow (mirror) engine, if any. It must be stopped when this struct is dropped, because its thread keeps
+    /// `engine` and `write_lock` alive.
     shadow: Option<Shadow>,
     health: Health,
     write_lock: Arc<Mutex<WriterState>>,
@@ -60,9 +61,9 @@ pub(crate) struct Guard {
 
 /// Whether the store is healthy, read-only or stopped.
 ///
-/// After a failed write or fsync the contents of the disk are unknown, so the engine gets no further writes. If a full
-/// disk caused the failed write, the store still serves reads. Once space is free, the store stops, so that a restart
-/// can recover it.
+/// After a failed write or fsync, the contents of the disk are unknown, so the store accepts no further writes. If the
+/// write failed because the disk was full, the store keeps serving reads until space is free again. It then stops,
+/// because only a restart can make it writable.
 #[derive(Debug, Default)]
 struct Health {
     /// Why the store has stopped.
@@ -148,7 +149,8 @@ impl Guard {
         self.health.check()
     }
 
-    /// Applies `batch` if the disk has space for it. Records and hints in the batch count as writes of `data_class`.
+    /// Applies `batch` if the disk has space for it. `data_class` decides how much of the reserved disk space the
+    /// batch's records and hints may use.
     fn apply_as(&self, batch: Batch, durability: Durability, data_class: SpaceClass) -> Result<(), StoreError> {
         self.health.check_write(self.disk.as_ref())?;
         let bytes = batch_bytes(&batch)?;
@@ -214,8 +216,8 @@ impl Guard {
         let stalled_since = Instant::now();
         while pressure >= 1.0 {
             if stalled_since.elapsed() > STALL_MAX {
-                // This sync fails and stops the store if the engine's threads have died. If the sync succeeds, the
-                // write stall was caused by a slow disk.
+                // Find the cause of the stall. If the engine's background threads have died, this sync fails and the
+                // store stops. If the sync succeeds, the disk is only slow.
                 self.engine.sync().map_err(|e| self.health.stop(&e))?;
                 return Err(StoreError::Io(format!("the engine has flushed nothing for {STALL_MAX:?}")));
             }

@@ -139,7 +139,7 @@ impl Engine for Memory {
     }
 
     fn compact(&self, _: &Arc<Compaction>) -> Result<(), StoreError> {
-        // A delete frees its memory at once.
+        // Nothing to compact: the in-memory engine frees memory as soon as a key is deleted.
         Ok(())
     }
 }

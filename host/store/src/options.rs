@@ -17,8 +17,8 @@ pub enum Engine {
     RocksDb,
     /// An in-memory sorted map without persistence, for tests and benchmarks.
     Memory,
-    /// An engine that runs as a WebAssembly plugin, identified by its name. `&&str` is half the size of `&str`, which
-    /// keeps the errors that contain an `Engine` small.
+    /// An engine that runs as a WebAssembly plugin, identified by its name. The name is a `&&str`, which takes one word
+    /// instead of two. That keeps error types small if they contain an `Engine`.
     Component(&'static &'static str),
 }
 
@@ -119,10 +119,10 @@ pub struct Options {
     pub engine: Engine,
     /// Size of the block cache, which all tables share.
     pub cache_bytes: u64,
-    /// Size of one memtable (write buffer) of one table. At most seven memtables are full at any time.
+    /// Size of each table's memtable (write buffer). At most seven full memtables are in memory at a time.
     ///
-    /// Smaller memtables are flushed in shorter bursts, and larger ones cause less compaction. fjall never exceeds the
-    /// size that the store was created with.
+    /// Smaller memtables are flushed in shorter bursts, and larger ones cause less compaction. With fjall, the size
+    /// can't be raised above the value that the store was created with.
     pub memtable_bytes: u64,
     /// Values of [`mks_logic::port::Table::Records`] of at least this size go to blob files outside the LSM tree. 0
     /// disables this key-value separation.
@@ -138,12 +138,13 @@ pub struct Options {
     /// The reserve: disk space that must stay free for flushes and compactions. No engine survives running out of space
     /// during a flush or compaction.
     ///
-    /// With less free space than the reserve, records and hints are rejected with `Full`, but deletes are accepted.
-    /// With less than half of the reserve, only writes to the Raft log and the node's metadata are accepted. These
-    /// writes fail below 1/64 of the reserve.
+    /// As the free space shrinks, more writes fail with `Full`:
+    /// - Below the reserve, writes of records and hints fail. Deletes still succeed.
+    /// - Below half of the reserve, only writes to the Raft log and the node's metadata succeed.
+    /// - Below 1/64 of the reserve, all writes fail.
     ///
-    /// fjall raises the reserve to what its compactions may need: 48 times `memtable_bytes`, at most 1.5 GiB. 0
-    /// disables the reserve for all engines, and is meant for tests.
+    /// With fjall, the reserve is at least what compactions may need: 48 times `memtable_bytes`, capped at 1.5 GiB. The
+    /// value 0 disables the reserve for all engines, and is meant for tests.
     pub reserve_bytes: u64,
     /// Rate limit of the compactions that free the space of deleted data. The limit does not apply while the disk has
     /// less than `reserve_bytes` free.
@@ -169,7 +170,8 @@ pub struct ShadowOptions {
     pub queue_bytes_max: u64,
     /// Rate limit for copying the primary store's existing data to the shadow (mirror) engine.
     pub fill_bytes_per_second: u64,
-    /// Pause after each key range that is compared between the primary and shadow engines. All tables take turns.
+    /// The pause after each key range in the comparison of the primary and shadow engines. The comparison cycles
+    /// through all tables.
     pub compare_every: Duration,
 }
 

@@ -23,25 +23,29 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval at which the amount of deleted data is checked while disk space is low.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
-/// Pause before a failed compaction is retried. Further deletes and a full disk shorten the pause.
+/// The pause before a failed compaction is retried. The retry comes sooner if the disk is full, or if much more data
+/// has been deleted.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A table is compacted when a quarter of it is deleted data. So freeing one byte rewrites at most three live bytes.
 const SHARE: u64 = 4;
 /// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
 const SHARE_LOW: u64 = 16;
-/// The pause between compactions on a full disk, as a multiple of the previous compaction's duration. Applies to tables
-/// with only a tiny share of deleted data, which are compacted only when the disk is full.
+/// On a full disk, even tables with very little deleted data are compacted. The pause before such a compaction is this
+/// many times the duration of the previous compaction.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
 /// Minimum bytes of deleted data that justify a compaction.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
-/// This many tombstones slow down the scans of a small table, so they justify a compaction however small they are.
+/// A table with this many tombstones may be compacted even if that frees few bytes, because the tombstones slow down
+/// scans.
 const TOMBSTONES_MIN: u64 = 1_000;
 
-/// After this long with no compaction due, deletes are assumed to have ended. The engine's journal is then replaced.
+/// If no compaction is due for this long, the store assumes that a burst of deletes is over. It then makes the engine
+/// start a new journal, because the old one may still hold deleted data.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-/// A journal is replaced automatically only if it has this many bytes, since fjall writes up to 64 MB to replace one.
+/// The minimum size of a journal that is replaced automatically to free its space. Replacing a smaller one is not worth
+/// the cost: fjall must first fill the journal to 64 MB.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
@@ -89,8 +93,8 @@ impl Reclaimer {
         }
     }
 
-    /// Requests a compaction of all tables. The request is complete when the count of ended compactions reaches the
-    /// returned number.
+    /// Requests a compaction of all tables. Returns the value that the counter of ended compactions will have once this
+    /// compaction has ended.
     pub(crate) fn request(&self) -> u64 {
         let mut state = lock(&self.shared.state);
         if self.thread.is_none() {
@@ -161,7 +165,7 @@ impl Garbage {
 #[derive(Default)]
 struct Previous {
     took: Duration,
-    /// If the compaction failed, the bytes of deleted data at its start.
+    /// The bytes of deleted data when this compaction started. `None` unless the compaction failed.
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
@@ -222,7 +226,8 @@ impl Worker {
         garbage
     }
 
-    /// Registers the next compaction: a full one if it was requested, and otherwise the one that is `due`.
+    /// Creates the next compaction and records it as running. If a compaction was requested, it covers all tables.
+    /// Otherwise it follows the plan `due`, if there is one.
     fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
         let mut state = lock(&self.shared.state);
         let plan = match std::mem::take(&mut state.is_requested) {

@@ -57,7 +57,8 @@ impl Rocks {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
         let families =
             Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(options, table, &cache)));
-        // RocksDB preallocates its first WAL for the largest memtable of any column family, even an unused one.
+        // RocksDB sizes its first WAL file for the largest memtable of any column family. So give the unused default
+        // column family a small memtable.
         let mut unused = rocksdb::Options::default();
         unused.set_write_buffer_size(Options::MEMTABLE_BYTES_MIN as usize);
         let families = families.into_iter().chain([ColumnFamilyDescriptor::new(DEFAULT_COLUMN_FAMILY_NAME, unused)]);
@@ -83,15 +84,16 @@ impl Rocks {
         Ok(files.into_iter().filter(|file| file.column_family_name == table.name()).collect())
     }
 
-    /// Sets how many bytes one compaction may read, and what share of the oldest blob files compactions rewrite.
+    /// Sets two RocksDB options for `table`: the most bytes that one compaction may read, and the fraction of blob
+    /// files, oldest first, that blob GC rewrites.
     fn set_limits(&self, table: Table, compaction_bytes: u64, blob_share: &str) -> Result<(), StoreError> {
         let bytes = compaction_bytes.to_string();
         let options = [("max_compaction_bytes", bytes.as_str()), ("blob_garbage_collection_age_cutoff", blob_share)];
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
     }
 
-    /// Returns an upper bound of the output of rewriting `input_bytes` of `table`. If the input is larger than the disk
-    /// budget, this scans the table to measure the live data.
+    /// Returns the most bytes that a compaction can write when it reads `input_bytes` of `table`. If `input_bytes`
+    /// exceeds the available disk space, this scans the table to measure how much data is live.
     ///
     /// # Errors
     /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
@@ -119,12 +121,12 @@ impl Rocks {
     /// bytes.
     fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<u64, StoreError> {
         let (bytes, budget) = (self.usage(table).bytes, compaction.space.compaction_budget()?);
-        // RocksDB compacts whole files, so it may exceed its input limit. Set the limit to half of the usable disk
-        // space.
+        // Limit the input of each compaction to half of the available disk space. The other half is a margin, because
+        // RocksDB takes whole files and so may exceed the limit.
         let step_bytes = (budget / 2).clamp(FILE_BYTES, COMPACTION_BYTES);
         let output_bytes = self.output_bytes(table, compaction, bytes.min(2 * step_bytes))?;
-        // RocksDB deletes a blob file only after all key ranges are compacted. So rewriting the blob files needs disk
-        // space for a copy of all live data in the table.
+        // RocksDB deletes an old blob file only after the whole table is compacted. So rewrite the blob files only if
+        // the disk has space for a second copy of the table's live data.
         let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
         let rewrites_blobs = blob_bytes > 0 && self.output_bytes(table, compaction, bytes).is_ok();
         let has_limits = bytes > step_bytes || rewrites_blobs;
@@ -230,8 +232,9 @@ fn check_space(compaction: &Compaction) -> Result<(), StoreError> {
 }
 
 fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
-    // A WAL that is truncated between two records looks complete, and the next WAL would be replayed after the gap.
-    // With `track_and_verify_wals`, each WAL records where its predecessor ended.
+    // RocksDB does not notice by default that a WAL file was truncated between two records. It would skip the lost
+    // records and replay the next WAL file. `track_and_verify_wals` detects this, by recording in each file where the
+    // previous file ended.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("track_and_verify_wals=true")
         .expect("RocksDB has had this option since 9.11");
@@ -260,9 +263,9 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
-    // Keep index and filter blocks in the block cache; otherwise memory grows with the number of files. Partition these
-    // blocks, so that a read loads only one part. Whole blocks take 1 MB per file, and overflow the cache of a large
-    // store.
+    // Keep index and filter blocks in the block cache, so that memory use does not grow with the number of files.
+    // Partition these blocks, so that a read loads only a small part. Unpartitioned, they take 1 MB per file, and those
+    // of a large store would not fit in the cache.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);

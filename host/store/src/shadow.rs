@@ -1,14 +1,14 @@
 //! Mirrors all writes to a second (shadow) engine and compares the two, so operators can try an engine under real load.
 //!
-//! The shadow is below the adapters, so both engines get identical bytes. It serves no reads, and writers never wait
-//! for it, since a slow shadow would then slow down the node. Each written batch goes into a bounded queue, which the
-//! shadow's thread applies (`follow`). A full queue or any error stops the shadow, because a copy that misses a batch
-//! can't be compared. The next start backfills a new shadow.
+//! Writes are mirrored after the adapters have encoded them, so both engines get identical bytes. The shadow serves no
+//! reads. Writers never wait for it, so a slow shadow does not slow down the node. Each write batch goes into a bounded
+//! queue, and the shadow's thread (`follow`) applies it. If the queue overflows or an error occurs, the shadow has
+//! missed a batch and stops. At the next start, a new shadow is filled from the primary.
 //!
-//! A file in the shadow's directory, the *mark*, shows at startup that both engines are in sync. The mark holds the
-//! primary's final write position (beacon number). The mark is written at a clean shutdown after the shadow is synced,
-//! and removed before the next write. A killed process leaves no mark, so the shadow is backfilled again. Otherwise
-//! batches lost from the queue would look like a bug of the engine.
+//! A clean shutdown syncs the shadow, and then writes a file called the *mark*. The mark holds the number of the
+//! primary's last marker record (beacon). It tells the next start that both engines have the same data, and is deleted
+//! before the first write. A killed process leaves no mark and loses its queued batches. The shadow is then filled
+//! again, so that the lost batches do not look like a bug in the engine.
 
 mod follow;
 
@@ -39,8 +39,8 @@ const MARK: &str = "even";
 /// How long a closing store waits for the shadow (mirror) engine to apply its queued writes.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// How long the shadow engine's thread sleeps on an empty queue before it blocks on the condition variable. This spares
-/// most writers the cost of waking the thread.
+/// When its queue is empty, the shadow engine's thread first sleeps this long, and only then waits on the condition
+/// variable. Writers need not wake the thread during that sleep, which makes most writes cheaper.
 const IDLE_SLEEP: Duration = Duration::from_millis(2);
 
 /// Maximum number of differences between the primary and shadow engines that are listed. The rest are only counted.
@@ -94,8 +94,8 @@ pub(crate) fn prepare(
     }))
 }
 
-/// Returns the primary's write position at the last shutdown, if the shadow (mirror) engine was in sync then. Returns
-/// `None` if the file that records this position is missing or invalid.
+/// Reads the file which records that the shadow (mirror) engine was in sync at the last shutdown. Returns the number of
+/// the primary's last marker record (beacon) at that time, or `None` if the file is missing or invalid.
 pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {
         Ok(text) => Ok(text.parse().ok()),
@@ -104,8 +104,8 @@ pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> 
     }
 }
 
-/// Reads and durably deletes the file that declares the shadow (mirror) engine in sync with the primary. The two
-/// engines may differ after the next write.
+/// Reads and durably deletes the file which records that the shadow (mirror) engine is in sync with the primary. The
+/// file must be gone before the next write, after which the engines may differ.
 pub(crate) fn take_mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     let mark = mark(home)?;
     let taken = match fs::remove_file(home.shadow().join(MARK)) {
@@ -130,7 +130,8 @@ pub(crate) struct Shadow {
 }
 
 impl Shadow {
-    /// Starts the thread that mirrors writes. It takes `write_lock` to order snapshots of `store` with queued batches.
+    /// Starts the thread that mirrors writes to the shadow engine. The thread holds `write_lock` while it takes a
+    /// snapshot of `store`, so that it knows which queued batches the snapshot contains.
     pub(crate) fn start(setup: ShadowSetup, store: Arc<dyn Engine>, write_lock: Arc<Mutex<WriterState>>) -> Self {
         let shared = Arc::new(Shared::new(setup.options.engine.engine.name(), setup.options.queue_bytes_max));
         let thread = thread::Builder::new().name("shadow".into()).spawn({
@@ -169,8 +170,9 @@ impl Shadow {
         }
     }
 
-    /// Lets the shadow engine apply its queued writes, and joins its thread. `beacon` is the primary's final write
-    /// position, set only after a clean close. A shadow that is in sync saves this position for the next start.
+    /// Lets the shadow (mirror) engine apply its queued writes, and joins its thread. `beacon` is the number of the
+    /// primary's last marker record, or `None` if the primary did not close cleanly. If the shadow is in sync, it saves
+    /// that number, so that the next start can reuse the shadow's data.
     pub(crate) fn close(self, beacon: Option<u64>) {
         lock(&self.shared.queue).closing = Some(Closing { beacon, until: Instant::now() + DRAIN_MAX });
         self.shared.more.notify_one();
@@ -225,7 +227,8 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     is_active: AtomicBool,
-    /// Bytes of deleted data that the caller has reported. The mirroring thread has yet to pass them to its engine.
+    /// The bytes that the caller has reported as deleted, and that the shadow (mirror) engine has not been told about
+    /// yet.
     garbage_bytes: AtomicU64,
     is_compaction_requested: AtomicBool,
     stats: Mutex<ShadowStats>,

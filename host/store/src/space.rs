@@ -15,9 +15,9 @@ const CHECK_EVERY_MS: u64 = 250;
 /// The priority of a write on a nearly full disk. It decides how much of the reserved free space the write may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SpaceClass {
-    /// Writes to the Raft log and the node's metadata, which are small and needed to start. They may use all but 1/64
-    /// of the reserved disk space. The last 1/64 prevents a partial write, which would make the engine reject all
-    /// writes.
+    /// Writes to the Raft log and the node's metadata. They are small, and a node can't start without them. They may
+    /// use all but 1/64 of the reserved disk space. That rest keeps the disk from filling up in the middle of a write,
+    /// after which the engine would reject all writes.
     Essential,
     /// Writes that are needed to free space, such as deletes, dropping a moved partition or purging tombstones. They
     /// may use half of the reserved disk space.
@@ -33,7 +33,7 @@ pub(crate) struct SpaceMonitor {
     opened: Instant,
     /// Time of the last check of free space, in milliseconds since `opened`.
     checked_ms: AtomicU64,
-    /// Bytes of write batches since free disk space was last checked.
+    /// The bytes written since the free disk space was last checked.
     unchecked_bytes: AtomicU64,
     /// Whether free disk space was below the reserved amount at the last check.
     short: AtomicBool,
@@ -49,10 +49,11 @@ impl SpaceMonitor {
         Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short, set_aside }
     }
 
-    /// Checks that the disk has enough free space for a batch of this size and class.
+    /// Checks that the disk has space for a batch of `bytes`. `class` decides how much of the reserved disk space the
+    /// batch may use.
     ///
     /// # Errors
-    /// [`StoreError::Full`] if it has not, and [`StoreError::Io`] if the free space can't be read.
+    /// [`StoreError::Full`] if the batch does not fit, and [`StoreError::Io`] if the free space can't be read.
     pub(crate) fn admit(&self, bytes: u64, class: SpaceClass) -> Result<(), StoreError> {
         let unchecked_bytes = self.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let now_ms = self.opened.elapsed().as_millis() as u64;
@@ -79,9 +80,12 @@ impl SpaceMonitor {
         Ok(())
     }
 
-    /// Returns the bytes that a compaction may write before it deletes its input. This is the larger of two amounts:
-    /// - half of the free space beyond the reserved disk space
-    /// - the free part of the reserved disk space, minus a quarter of the reserved size
+    /// Returns the bytes that a compaction may write before it deletes its input.
+    ///
+    /// The reserve is the disk space that client writes must leave free. A compaction may use the larger of these
+    /// amounts:
+    /// - Half of the free space that exceeds the reserve.
+    /// - The free space within the reserve, except for the last quarter of the reserve.
     ///
     /// # Errors
     /// [`StoreError::Io`] if the free space can't be read.
@@ -104,8 +108,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes may fill half of the reserved space with tombstones before a compaction frees anything. So the
-            // disk counts as exhausted only when less than an eighth of the reserved space is left.
+            // Deletes may use up half of the reserved disk space before a compaction frees any, and that compaction
+            // must still run. So report `Exhausted` only when less than an eighth of the reserved space is free.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

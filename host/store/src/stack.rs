@@ -6,11 +6,12 @@ use mks_logic::port::Adapt;
 use std::fmt;
 use std::sync::Arc;
 
-/// Format version of a store with a native engine and no adapters. It covers the directory layout and reserved keys.
+/// Format version of a store with a native engine and no adapters. The version defines the directory layout, and the
+/// keys that the store reserves for itself.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Format version of a store with adapters. Releases without adapters reject this version, as they would misread
-/// values.
+/// Format version of a store that uses storage adapters. A release without adapter support refuses to open this
+/// version, because it would misread the encoded values.
 pub(crate) const FORMAT_ADAPTED: u32 = 2;
 
 /// Format version of a store whose engine is a plugin, with or without adapters.

@@ -4,15 +4,16 @@
 //! All tables are copied, because other replicas can't restore everything. The node's identity, its Raft votes and its
 //! hints exist only in this store.
 //!
-//! The states that a crash can leave, and how the next start recovers:
+//! After a crash, the old and the new store can be in the directories `live`, `building` and `replaced`. The next start
+//! handles each case as follows:
 //!
 //! ```text
-//! live = old                       the copy restarts, unless the configuration was reverted
-//! live = old, building = new       the copy may be incomplete: it is deleted, and restarts likewise
-//! replaced = old, building = new   the copy is complete: the configured store becomes `live`
-//! replaced = old, live = new       the new store has had no writes: the configured store becomes `live`
-//! live = new, building = old       the new store has opened: the old store is deleted
-//! live = new                       the migration is complete
+//! live = old                       copy again, if the configuration still asks for a migration
+//! live = old, building = new       delete the copy, which may be incomplete, and continue as above
+//! replaced = old, building = new   both are complete: the store that matches the configuration becomes `live`
+//! replaced = old, live = new       as above, since the new store has had no writes yet
+//! live = new, building = old       delete the old store, since the new store has opened successfully
+//! live = new                       nothing to do: the migration is complete
 //! ```
 
 use crate::beacons::Beacons;
@@ -69,8 +70,8 @@ pub struct TableDigest {
     pub digest: u64,
 }
 
-/// Recovers from a crash while a migration was renaming directories. The old store becomes `live/` if it matches the
-/// configured engine and adapters (`asked`). Otherwise the new store does.
+/// Recovers from a crash during the directory renames at the end of a migration. If the configured engine and adapters
+/// (`asked`) are those of the old store, this restores the old store. Otherwise it activates the migrated store.
 pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.exists(&replaced)? {
@@ -79,7 +80,8 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
-        // The old store and the migrated store both exist. So `building/` can only hold a further, unused copy.
+        // The migrated store moves to `building/`, to be deleted. Empty that directory first. This is safe, because the
+        // old store is in `replaced/` and the migrated store is in `live/`.
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -140,8 +142,8 @@ pub(crate) fn swap(
     // Delete the copy of the store that an earlier migration attempt may have left, to free its space.
     remove_building(home)?;
     let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
-    // Delete any store left by an earlier migration, because this migration reuses `building/` and `replaced/`. This is
-    // safe, as the current store has opened.
+    // This migration needs the directories `building/` and `replaced/`, so delete what an earlier migration left there.
+    // Those copies are no longer needed, because the current store has opened successfully.
     remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve);
@@ -276,8 +278,8 @@ fn copy(
     Ok(digests)
 }
 
-/// Reads the migrated store back, and compares its digests with those computed while copying (`copied`). The old store
-/// is deleted afterwards, so every byte must match.
+/// Reads the migrated store back, and checks that each table has the hash that was computed during the copy (`copied`).
+/// Every byte must match, because the old store is deleted afterwards.
 fn check(
     home: &StoreDirectory<'_>,
     new: &Side<'_>,

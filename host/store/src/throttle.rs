@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Delay per written byte when the engine is about to stall. It equals 2 MB/s, about the flush rate of the slowest
-/// disk.
+/// The delay per written byte when the engine is about to stall. It limits writers to 2 MB/s, about the rate at which
+/// the slowest disks flush memtables.
 const NANOS_PER_BYTE_AT_FULL: f64 = 500.0;
 
 /// Longest delay of one batch before the backlog is checked again.
@@ -19,11 +19,11 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Returns how long the writer of `bytes` must wait. The result is nearly always zero. `pressure` is the engine's
-    /// write backlog, from 0 (none) to 1 (stalled).
+    /// Returns how long to delay a write of `bytes`. The result is nearly always zero. `pressure` is the engine's write
+    /// backlog, from 0 (none) to 1 (stalled).
     ///
-    /// The delay grows with the square of the pressure, so a small backlog costs almost nothing. For any disk speed,
-    /// there is a pressure at which the write rate equals the flush rate.
+    /// The delay grows with the square of the pressure, so a small backlog costs almost nothing. A growing backlog
+    /// slows writers down until they write only as fast as the disk flushes.
     pub(crate) fn charge(&mut self, bytes: u64, pressure: f64) -> Duration {
         let pressure = pressure.clamp(0.0, 1.0);
         let nanos = bytes as f64 * NANOS_PER_BYTE_AT_FULL * pressure * pressure;

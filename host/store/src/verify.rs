@@ -74,10 +74,11 @@ pub fn verify(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Resu
     compare_all(&home, options, on_progress)
 }
 
-/// Runs [`verify`] and, if there is no difference, makes the shadow (mirror) store the primary store.
+/// Runs [`verify`] to compare the primary store with its shadow (mirror). If they are equal, the shadow becomes the
+/// primary store, and has no shadow of its own.
 ///
-/// The old primary remains in `replaced`. The next start keeps the store with the configured engine, and deletes the
-/// other. No shadow is left.
+/// The old primary stays in the directory `replaced`. At the next start, the node keeps the store whose engine is
+/// configured, and deletes the other store.
 ///
 /// # Errors
 /// The errors of [`verify`], or a failed rename. After a crash, one of the two stores is still complete and can be
@@ -92,7 +93,8 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     let directory = home.shadow();
     let shadow_home = StoreDirectory { directory: &directory };
     shadow::take_mark(&home)?;
-    // Promote the shadow store with the renames that an engine migration uses, so the same crash recovery works.
+    // To make the shadow (mirror) store the primary, rename the directories as a migration to another engine does. The
+    // crash recovery of migrations then covers this case too.
     swap::remove_old_stores(&home)?;
     home.rename(&shadow_home.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;

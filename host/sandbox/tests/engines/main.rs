@@ -71,8 +71,8 @@ fn small(engine: Engine, directory: &Path) -> Options {
     }
 }
 
-/// The engine must reclaim overwritten data when the disk is full. In this test, live data takes more than half of the
-/// disk. So the disk is full before there is enough garbage to trigger a normal compaction.
+/// Tests that the engine frees the space of overwritten data when the disk is full. Live data takes more than half of
+/// the disk here. So the disk fills up before the share of garbage is high enough for a normal compaction.
 #[test]
 fn a_disk_full_of_overwritten_data_accepts_writes_again() {
     const KEYS: u64 = 35;

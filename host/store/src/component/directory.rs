@@ -22,7 +22,8 @@ const OPEN_MAX: usize = 256;
 pub(crate) struct Directory {
     directory: File,
     state: Mutex<State>,
-    /// Held during every fsync, so that a caller who finds no dirty files still waits for an fsync in progress.
+    /// Held during every fsync. A caller may find no dirty files only because another thread is still syncing them.
+    /// This lock makes that caller wait.
     syncing: Mutex<()>,
 }
 
@@ -88,7 +89,7 @@ impl Directory {
     }
 
     fn add(&self, state: &mut State, name: &str, more: OFlags) -> io::Result<Arc<Opened>> {
-        // `NOFOLLOW` rejects symbolic links, and `RDWR` rejects directories.
+        // `NOFOLLOW` makes the open fail on a symbolic link, and `RDWR` makes it fail on a directory.
         let how = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC | more;
         let file = File::from(openat(&self.directory, name, how, Mode::from_raw_mode(0o644))?);
         let length = AtomicU64::new(file.metadata()?.len());
@@ -186,9 +187,9 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // Truncate any bytes that the failed write left at the end of the file. Cache the file's real length first,
-            // in case this truncation fails. With an outdated length, the host would skip a later truncation that the
-            // plugin requests.
+            // The failed write may have appended some bytes, so truncate the file to its previous length. That can fail
+            // too, so first store the file's real length in the cache. Otherwise a later truncation by the plugin would
+            // look unnecessary and be skipped.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
@@ -233,8 +234,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // Remove the file from the list of unsynced files. This is safe, because the plugin can't write during this
-        // call. A listed file stays open, so deleting it would not free its space.
+        // The file is synced now, and the plugin can't write to it during this call. So remove it from the list of
+        // unsynced files. The list keeps its files open, which would keep a deleted file's space in use.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }
@@ -296,8 +297,8 @@ mod tests {
         let (home, files) = directory();
         files.create("a.log").unwrap();
         files.append("a.log", b"one").unwrap();
-        // Simulate a partial write: make the file longer than its cached length. Open the file read-only, so that both
-        // appending and truncating fail.
+        // Simulate a partial write: add bytes to the file without updating the length that the host has cached. Give
+        // the host a read-only descriptor, so that both appending and truncating fail.
         fs::write(home.path().join("a.log"), "one and").unwrap();
         let file = File::open(home.path().join("a.log")).unwrap();
         let broken = Used { file: Arc::new(Opened { file, length: AtomicU64::new(3) }), last: 0 };

@@ -1,15 +1,21 @@
 //! Validates fjall's journals (write-ahead logs) before fjall replays them.
 //!
-//! fjall 3.1 rejects a journal whose last batch is torn in the middle, which a power cut can do to a multi-page batch.
-//! It also silently truncates a journal at the first undecodable entry, so a bit flip can drop acknowledged batches.
+//! fjall 3.1 mishandles two cases. A power cut can tear the last batch of a journal, and fjall then rejects the
+//! journal. A bit flip can make an entry undecodable, and fjall then silently drops all later batches, even
+//! acknowledged ones.
 //!
-//! This module distinguishes the two cases. Each journal is synced before the next one is created, so an invalid batch
-//! in an older journal is corruption. The newest journal is truncated after its last valid batch. A separate check at
-//! startup (`beacons`) then detects whether synced data was lost.
+//! This module tells the cases apart. Each journal is synced before the next one is created, so only the newest journal
+//! can be torn. An invalid batch in an older journal is reported as corruption. The newest journal is truncated after
+//! its last valid batch. The module `beacons` then checks that no synced data was lost.
 //!
-//! A batch is `1, items: u32, seqno: u64`, then per item `2, type: u8, compression: u8, keyspace: u64, key length: u16,
-//! value length: u32, stored length: u32, key, stored value` or `4, keyspace: u64`, then `3, xxh3 of all items: u64,
-//! "FJL", 3`; integers are little-endian. Journals are preallocated, so zeros follow the last batch.
+//! A batch has these parts. Each starts with a tag byte, and integers are little-endian.
+//! - Header: `1, items: u32, seqno: u64`.
+//! - An item that writes a key: `2, type: u8, compression: u8, keyspace: u64, key length: u16, value length: u32,
+//!   stored length: u32, key, stored value`.
+//! - An item that clears a keyspace: `4, keyspace: u64`.
+//! - Trailer: `3, xxh3 of all items: u64, "FJL", 3`.
+//!
+//! Journals are preallocated, so zeros follow the last batch.
 
 use mks_logic::port::StoreError;
 use std::fs::{self, File, OpenOptions};

@@ -1,12 +1,13 @@
-//! Syncs fjall's journal through separate file descriptors: in the background, and for durable writes.
+//! Syncs fjall's journal (write-ahead log) through this module's own file descriptors, for two reasons.
 //!
-//! fjall blocks its writers while it syncs the journal, at each memtable flush and each journal rotation. After many
-//! unsynced writes, that fsync takes about 100 ms. So a thread syncs the newest journal as it grows, without blocking
-//! writers. RocksDB does the same with `wal_bytes_per_sync`.
+//! The first is latency. fjall syncs the journal at each memtable flush and each journal rotation, and blocks writers
+//! meanwhile. After many unsynced writes, that takes about 100 ms. So a background thread syncs the journal as it
+//! grows, without blocking writers. RocksDB does the same with `wal_bytes_per_sync`.
 //!
-//! Linux reports a write-back error only once per open file. A worker thread of fjall may consume that report. The
-//! worker unlocks the journal before it marks the database as failed. A sync that waited for the lock would then
-//! succeed despite the lost data. So durable writes sync a separate descriptor, which gets its own report of the error.
+//! The second is safety. Linux reports a write-back error to only one fsync per open file. If a worker thread of fjall
+//! gets that error, it unlocks the journal before it marks the database as failed. In between, another fsync on fjall's
+//! descriptor would succeed although data was lost. So durable writes sync a separate descriptor, on which Linux
+//! reports the error too.
 
 use super::journal;
 use crate::failure::Failure;
@@ -26,8 +27,8 @@ const UNSYNCED_MAX: u64 = 2 << 20;
 /// Syncs fjall's newest journal without taking fjall's journal lock.
 pub(super) struct JournalSync {
     directory: PathBuf,
-    /// The journal file that was newest at the last sync. The lock is held during an fsync, because Linux would report
-    /// an error to only one of two concurrent calls.
+    /// The journal file that was the newest one at the last fsync. The mutex serializes fsyncs. If two ran at once,
+    /// Linux would report a write error to only one of them.
     newest: Mutex<Option<(PathBuf, File)>>,
     unsynced: AtomicU64,
     failure: Failure,
@@ -101,8 +102,9 @@ fn write_back(directory: &Path) -> io::Result<()> {
     open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
 }
 
-/// Points `newest` at the newest journal. After a rotation, first syncs the previous journal again. fjall's own fsync
-/// may have missed a write error, because Linux reports an error only once per descriptor.
+/// Makes `newest` refer to the newest journal file. If fjall has started a new journal, this first syncs the previous
+/// one. fjall has synced that file too, but a write error must also be checked on this descriptor: Linux reports it
+/// only once per descriptor.
 fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
     let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
     if newest.as_ref().is_some_and(|(known, _)| *known == path) {

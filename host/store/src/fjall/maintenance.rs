@@ -31,11 +31,13 @@ enum TrashTask {
 /// Owns the helper threads of one fjall database. Dropping it stops and joins them.
 pub(super) struct Maintenance {
     keyspaces: Vec<Keyspace>,
-    /// Number of SSTables that fjall had begun to write as of the last commit.
+    /// The number of SSTables that fjall had created, including unfinished ones, when the last write batch was
+    /// committed.
     begun: AtomicU64,
     /// All files that fjall deleted before this time have had their disk space freed.
     trash_emptied: Arc<Mutex<Instant>>,
-    /// Tracks merges that free the space of deleted data. Each running merge holds a clone of this `Arc`.
+    /// Counts the running merges that free the space of deleted data. Each merge holds a clone of this `Arc`, so the
+    /// reference count is the counter.
     merges: Arc<()>,
     /// Dropping these senders stops the threads. They are `None` only during `drop`.
     trash: Option<Sender<TrashTask>>,
@@ -84,7 +86,8 @@ impl Maintenance {
         *lock(&self.trash_emptied) >= time
     }
 
-    /// Returns a guard to hold during a long merge. The guard signals that the levels below level 0 may be busy.
+    /// Returns a guard to hold during a long merge. While it is held, the background compactor knows that the deeper
+    /// LSM levels may be busy.
     pub(super) fn merging(&self) -> Arc<()> {
         Arc::clone(&self.merges)
     }
@@ -108,10 +111,10 @@ impl Drop for Maintenance {
     }
 }
 
-/// Finds new SSTables and writes them back to disk as they grow. Sends their paths to the thread that frees deleted
-/// files gradually.
+/// Watches for new SSTables, and writes them from the page cache to disk as they grow. Also reports each new file to
+/// the cleanup thread, which frees the file's space gradually after fjall deletes it.
 ///
-/// `next` pairs each keyspace with the id of its first SSTable that this function has not seen yet.
+/// `next` holds, for each keyspace, the id of the next SSTable to look for.
 fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<TrashTask>) {
     let mut period = IDLE_PERIOD;
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
@@ -139,14 +142,15 @@ fn empty_trash(directory: &Path, tasks: &Receiver<TrashTask>, emptied: &Mutex<In
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if is_requested || collected.elapsed() >= IDLE_PERIOD {
-            // fjall assigns an SSTable's id shortly before creating the file. So open a new SSTable only one polling
-            // interval after its id was seen.
+            // fjall assigns an id to a new SSTable shortly before it creates the file. So after seeing a new id, wait
+            // for one polling interval before opening the file.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
             collected = Instant::now();
             trash.collect()?;
         }
-        // Pause for as long as truncating the deleted file took, which leaves half of the disk's time to other I/O.
+        // Truncate a deleted file by one step, and then pause for as long as that took. So other I/O gets half of the
+        // disk's time.
         let begun = Instant::now();
         pause = if trash.free_piece() {
             begun.elapsed().max(BUSY_PERIOD)

@@ -18,21 +18,21 @@ use std::time::{Duration, Instant};
 /// The last of the seven levels of an LSM tree. fjall drops tombstones only when it compacts into this level.
 const LAST_LEVEL: u8 = 6;
 
-/// Limits of the input and the output of a major compaction, in full table files. A major compaction blocks all other
-/// compactions of its keyspace, so it must be short.
+/// The maximum input and output of a major compaction, as multiples of the target SSTable size. A major compaction
+/// blocks all other compactions of its keyspace, so it must be short.
 const MAJOR_INPUT_MAX: u64 = 16;
 const MAJOR_OUTPUT_MAX: u64 = 2;
 
 /// Maximum number of small files that a level is split into. With more files, fjall takes too long to choose a merge.
 const PIECES_MAX: u64 = 256;
 
-/// A level is split into small files only if it has at most this many files. Splitting moves the files to level 0 and
-/// adds one more. Four files in level 0 would trigger fjall's own compaction.
+/// An LSM level is split into small files only if it has at most this many files. The split first moves these files to
+/// level 0, and adds one file there. The total must stay below four, at which fjall would start its own compaction.
 const SPLIT_FILES_MAX: usize = 2;
 
-/// A reserved key that scans never return. Writing it advances fjall's sequence number, and pads the journal.
+/// The key for dummy writes, which advance fjall's sequence number or fill up its journal. Scans never return this key.
 const FILLER_KEY: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\0filler";
-/// Bytes by which one write pads the journal.
+/// The size of each dummy value that is written to fill the journal, so that fjall starts a new one.
 const FILLER_BYTES: u64 = 1 << 20;
 /// Once the active journal exceeds this many bytes, fjall starts a new journal at the next flush.
 const JOURNAL_BYTES: u64 = 64_000_000;
@@ -79,8 +79,9 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Returns the input files of the smallest merge that fjall's leveled compaction can choose for level `number`. Such a
-/// merge takes consecutive files of the next level, plus the files of level `number` within their key range.
+/// Returns the input files of the smallest merge of LSM level `number` into the next level. fjall's leveled compaction
+/// picks a run of adjacent files in the next level. It adds the files of level `number` that lie within the key range
+/// of that run.
 fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
     let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {
@@ -100,23 +101,27 @@ fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>
     upper.iter().filter_map(step).min_by_key(|input| bytes_of(input))
 }
 
-/// Returns a compaction strategy that makes fjall run the smallest merge of level `number` ([`smallest_step`]).
-/// `input_bytes` is the size of that merge's input.
+/// Returns a compaction strategy that makes fjall run the smallest possible merge of LSM level `number` into the next
+/// level ([`smallest_step`]). `input_bytes` is the size of that merge's input.
 ///
-/// fjall compacts the level with the highest score, which is the level's size divided by its size limit. The highest
-/// level in use has a limit of one output file. Each further limit is the previous limit times a configured ratio.
+/// fjall compacts the level that exceeds its size limit by the largest factor. So the strategy selects a level by
+/// setting these limits. fjall limits the topmost level in use to the size of one output file. It multiplies the limit
+/// by a configured ratio for each level below.
 fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
     // fjall's leveled compaction rejects an input of more than 50 times the size of an output file.
     let strategy = |file_bytes: u64| Leveled::default().with_table_target_size(file_bytes.max(input_bytes / 25));
     if number + 1 == LAST_LEVEL {
-        // A level-0 threshold of 0 sets the size limit of every level to 0. fjall then compacts the deepest level.
+        // Setting the level-0 threshold to 0 makes the size limit of every level 0. fjall then merges into the last
+        // level.
         return Arc::new(strategy(table_bytes).with_l0_threshold(0));
     }
     let levels_above = (1..number).skip_while(|above| ids(keyspace, *above).is_empty()).count();
     let (ratios, file_bytes) = match levels_above.checked_sub(1) {
-        // Choose the size ratios so that level `number` has a size limit of 0, and deeper levels have no limit.
+        // Make fjall choose level `number`. These ratios between level sizes give that level a size limit of 0, and the
+        // deeper levels no limit.
         Some(between) => ([vec![1.0; between], vec![1e-20, 1e30]].concat(), table_bytes),
-        // Level `number` must get a higher compaction score than level 0, whose score is its number of files.
+        // fjall compacts the level with the highest score, and the score of level 0 is its number of files. Choose the
+        // file size so that level `number` scores higher.
         None => (vec![f32::MAX], bytes_of(&level(keyspace, number)) / (ids(keyspace, 0).len() as u64 + 2)),
     };
     Arc::new(strategy(file_bytes.min(table_bytes)).with_l0_threshold(1).with_level_ratio_policy(ratios))
@@ -154,7 +159,8 @@ impl Rewrite<'_> {
     fn change<T>(&self, call: impl FnOnce() -> Result<T, fjall::Error>) -> Result<T, StoreError> {
         self.pause(Duration::ZERO)?;
         let outcome = catch_corruption(|| call().map_err(|e| read_error(&e)));
-        // A closing store makes the compaction filter return an error, which leaves the files consistent.
+        // If the store is closing, return before the outcome is recorded as a failure. The shutdown aborts the merge
+        // with an error, but that leaves the files consistent.
         self.compaction.pause(Duration::ZERO)?;
         outcome.inspect_err(|e| self.fjall.failure.set(format!("a compaction failed: {e}")))
     }
@@ -164,8 +170,8 @@ impl Rewrite<'_> {
         for keyspace in tables.iter().map(|table| self.fjall.tables.of(*table)) {
             let seqno = self.fjall.database.seqno();
             // fjall deletes a journal only after every keyspace has flushed an entry at least as new as the journal's
-            // entries. So write a dummy value before the flush. A tombstone would not do, because a compaction may drop
-            // it.
+            // last entry. So write a dummy value, to give this keyspace such an entry. Do not write a tombstone,
+            // because a compaction may drop it.
             self.change(|| keyspace.insert(FILLER_KEY, []).and_then(|()| keyspace.rotate_memtable()))?;
             while keyspace.tree.get_highest_persisted_seqno().is_none_or(|newest| newest < seqno) {
                 self.pause(POLL)?;
@@ -174,17 +180,18 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Flushes all memtables, and frees the replaced files.
+    /// Flushes all memtables, and frees the files that are obsolete afterwards.
     ///
-    /// After a flush, fjall's workers run several overdue compactions at once. Each keeps its input files on disk while
-    /// it runs. So on a nearly full disk, this function first runs the overdue compactions one by one.
+    /// A flush makes fjall start all overdue compactions at once, and each needs disk space for both its input and its
+    /// output. So on a nearly full disk, this function first runs those compactions one at a time.
     fn flush_all(&self) -> Result<(), StoreError> {
         for table in Table::ALL {
             let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
             while self.compaction.space.level() == FreeSpace::Low && began.elapsed() < WAIT_MAX {
                 let (before, strategy) = (keyspace.tree.current_version().id(), &keyspace.config.compaction_strategy);
                 self.merge(keyspace, |seqno| keyspace.tree.compact(strategy.clone(), seqno))?;
-                // Compact the metadata table only once: `release` flushes that table, which creates new work each time.
+                // Compact the metadata table only once. `release` below flushes a new SSTable to that table, so there
+                // would always be more to compact.
                 if table == Table::Meta || keyspace.tree.current_version().id() == before {
                     break;
                 }
@@ -198,13 +205,15 @@ impl Rewrite<'_> {
         self.release()
     }
 
-    /// Waits until all earlier snapshots are closed, and the files that earlier compactions replaced are freed.
+    /// Frees the disk space of the files that earlier compactions made obsolete. First waits until all older snapshots
+    /// are closed.
     ///
-    /// fjall keeps replaced files until a memtable is rotated after a later write.
+    /// fjall deletes obsolete files only at a memtable flush that follows a newer write. So this function writes and
+    /// flushes.
     fn release(&self) -> Result<(), StoreError> {
         let (database, began) = (&self.fjall.database, Instant::now());
-        // A flush starts fjall's own compactions. On a nearly full disk, let them end first, because their output
-        // competes for the free space.
+        // The flush below makes fjall start compactions. On a nearly full disk, first wait for fjall's running
+        // compactions, because they all need free space for their output.
         while self.compaction.space.level() != FreeSpace::Enough && began.elapsed() < WAIT_MAX {
             self.pause(POLL)?;
             if database.active_compactions() == 0 {
@@ -262,9 +271,11 @@ impl Rewrite<'_> {
         Ok(bytes)
     }
 
-    /// Returns the output size of merging `input` into level `target`, in bytes. Stops counting above `bytes_max`.
+    /// Returns how many bytes a merge of the files `input` into level `target` would write. Stops counting above
+    /// `bytes_max`.
     ///
-    /// A scan of the keyspace would count too little, because it also applies the tombstones outside of `input`.
+    /// This reads the input files directly. A normal scan would underestimate the output, because it skips values that
+    /// are deleted by tombstones in other files. The merge keeps those values.
     fn measure_output(&self, input: &[lsm_tree::Table], target: u8, bytes_max: u64) -> Result<u64, StoreError> {
         let seqno = self.fjall.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
         let (mut bytes, mut previous) = (0, None);
@@ -295,13 +306,14 @@ impl Rewrite<'_> {
                 }
                 let files = ids(keyspace, upper).len();
                 let refused_bytes = self.merge_in_steps(table, upper)?;
-                // Merging in steps skips files that extend beyond the key range of the next level. Accept these
-                // leftover files if at least half of the level's files were merged.
+                // A file can't be merged in a small step if its keys extend beyond the key range of the next level.
+                // Leave such files where they are, and report success if at least half of the level's files were
+                // merged.
                 if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
                 }
-                // First move the data of level `upper + 1` down. Merging `upper` into that level then needs less disk
-                // space.
+                // The disk has no space to merge level `upper` into level `upper + 1`. So first shrink level `upper +
+                // 1` by merging it into the level below. The retry then needs less space.
                 if !is_last {
                     let below = ids(keyspace, upper + 1).len();
                     self.merge_in_steps(table, upper + 1)?;
@@ -329,8 +341,9 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Splits the second to last level of `table` into small files, so that each overlaps little of the last level. One
-    /// file of tombstones can otherwise span the whole keyspace. Does nothing while a higher level has files.
+    /// Splits the second to last LSM level of `table` into small files. Each small file overlaps only a few files of
+    /// the last level, so it can be merged with little disk space. Without the split, one file of tombstones can
+    /// overlap the whole last level. Does nothing unless all levels above are empty.
     fn split(&self, table: Table) -> Result<(), StoreError> {
         let (keyspace, budget) = (self.fjall.tables.of(table), self.compaction.space.compaction_budget()?);
         let files = ids(keyspace, LAST_LEVEL - 1).len();
@@ -343,9 +356,9 @@ impl Rewrite<'_> {
         if bytes > budget {
             return Ok(());
         }
-        // Move the files to level 0, because only a merge of level 0 lets the caller choose a small output file size.
-        // Reads assume that level 0 has the newest data. So all higher levels must be empty, and no flush may add a
-        // file before the move.
+        // Move the files to level 0, because fjall accepts a small output file size only for a merge of level 0. Reads
+        // assume that level 0 has the newest data, so the move is safe only if the levels above these files are empty.
+        // Block flushes, to keep those levels empty until the move.
         let no_flush = keyspace.tree.get_flush_lock();
         if !files_in(keyspace, 0..=LAST_LEVEL - 2).is_empty() {
             return Ok(());
@@ -353,9 +366,11 @@ impl Rewrite<'_> {
         self.change(|| Ok(keyspace.tree.compact(Arc::new(MoveDown(LAST_LEVEL - 1, 0)), 0)?))?;
         drop(no_flush);
         self.compaction.space.set_aside(bytes);
-        // Add a second, overlapping file. fjall would move a single sorted run back without rewriting it.
+        // Flush once, to add another sorted run to level 0. If level 0 had only one run, fjall would move it down
+        // unchanged instead of splitting it.
         self.flush(&[table])?;
-        // fjall puts the output into a new level above the last level, because the last level exceeds one output file.
+        // Merge level 0 into small files. With these options the last level is over its size limit, so fjall writes the
+        // small files to a new level above it.
         let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
         let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
         self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
@@ -371,8 +386,9 @@ impl Rewrite<'_> {
         for _ in 0..steps_max {
             let Some(input) = smallest_step(keyspace, upper) else { break };
             let bytes = bytes_of(&input);
-            // If this step's input files are far larger than level `upper`, fjall may merge level 0 instead. So require
-            // disk space for all input files. A merge into the last level does not have this risk.
+            // If the input is far larger than level `upper`, fjall may choose to merge level 0 instead of this level.
+            // To be safe, require as much disk space as the whole input takes. A merge into the last level does not
+            // have this risk.
             let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
             if is_risky || self.make_space(&input, upper + 1)?.is_none() {
                 return Ok(Some(bytes));
@@ -395,9 +411,10 @@ impl Rewrite<'_> {
         merged
     }
 
-    /// Makes fjall delete its active journal, if the journal has at least `bytes_min` bytes.
+    /// Makes fjall start a new journal and delete the current one, if the current one has at least `bytes_min` bytes.
     ///
-    /// fjall replaces only a full journal, and an idle store never fills one. So this pads the journal.
+    /// fjall does that only when the journal is full, which never happens in an idle store. So this function fills the
+    /// journal with dummy values.
     fn replace_journal(&self, bytes_min: u64) -> Result<(), StoreError> {
         let newest = || journal::list(&self.fjall.directory).map(|mut all| all.pop()).map_err(|e| io_error(&e));
         let Some((number, path)) = newest()? else { return Ok(()) };
@@ -407,8 +424,8 @@ impl Rewrite<'_> {
         }
         let (meta, filler) = (&self.fjall.tables.meta, fjall::Slice::from(vec![0xff; FILLER_BYTES as usize]));
         for _ in 0..=JOURNAL_BYTES / FILLER_BYTES {
-            // Write a large value and overwrite it with an empty one, so that the journal grows but the memtable does
-            // not.
+            // Write a large value and overwrite it with an empty one in the same batch. The journal records both
+            // values, but the memtable keeps only the empty one.
             let mut batch = self.fjall.database.batch();
             batch.insert(meta, FILLER_KEY, filler.clone());
             batch.insert(meta, FILLER_KEY, []);

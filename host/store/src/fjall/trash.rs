@@ -10,12 +10,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of files that are kept open, so that their space can be freed gradually. Above this limit the oldest
-/// file is closed, because fjall is least likely to delete it.
+/// The maximum number of fjall's files that are held open, so that their space can be freed gradually once fjall
+/// deletes them. Above this limit, the oldest file is closed, because it is the least likely to be deleted.
 const HELD_MAX: usize = 64;
 /// A deleted file is truncated in steps of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Limit on deleted data that awaits gradual truncation, bytes. Beyond it, files are freed at once to regain space.
+/// The maximum total size of deleted files that wait to be truncated step by step, in bytes. Above this limit, files
+/// are freed in one step, to get the disk space back sooner.
 const WAITING_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Default)]
@@ -34,7 +35,8 @@ impl Trash {
             return;
         }
         let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-        // Some network file systems report a link count of 0 for live files. Such files must never be truncated.
+        // Files are truncated once their link count is 0, which normally means that they were deleted. Some network
+        // file systems report 0 for live files too, so do not track such files.
         if file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
             self.held.push_back((path.to_owned(), file));
         }
@@ -43,8 +45,8 @@ impl Trash {
         }
     }
 
-    /// Queues the files that fjall has deleted for truncation. Files with another hard link, such as a backup, are left
-    /// intact. Fails only if the fsync of a directory fails.
+    /// Finds the files that fjall has deleted, and queues them to be truncated step by step. A file that still has
+    /// another hard link, for example in a backup, is never truncated. Fails only if the fsync of a directory fails.
     pub(super) fn collect(&mut self) -> io::Result<()> {
         for (path, file) in std::mem::take(&mut self.held) {
             if !matches!(path.try_exists(), Ok(false)) {

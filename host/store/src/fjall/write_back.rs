@@ -1,11 +1,12 @@
-//! Writes table files back to disk incrementally while they grow, like RocksDB's `bytes_per_sync`.
+//! Writes SSTables from the page cache to disk while they grow, like RocksDB's `bytes_per_sync`.
 //!
-//! fjall writes a whole table file to the page cache and then syncs it. That occupies the disk for tens of
-//! milliseconds, and delays every fsync of the journal. With write-back in small pieces, the journal's fsyncs can run
-//! in between.
+//! fjall writes a whole SSTable to the page cache and then syncs it. That occupies the disk for tens of milliseconds,
+//! and delays every fsync of the journal. This module writes the file to disk in small pieces, so the journal's fsyncs
+//! can run in between.
 //!
-//! A compaction calls [`WriteBack::catch_up`] from its filter, and so runs no faster than the disk. A flush has no such
-//! hook, so a helper thread makes the call. Durability and error reporting remain the job of fjall's own fsync.
+//! [`WriteBack::catch_up`] writes those pieces. During a compaction, the compaction filter calls it, which slows the
+//! compaction to the speed of the disk. During a memtable flush, a helper thread calls it. fjall's own fsync still
+//! provides durability and reports errors.
 
 use crate::compaction::Compaction;
 use crate::mutex::lock;
@@ -22,12 +23,12 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 
-/// At this many sorted runs in level 0, a compaction ignores its rate limit, because writers would soon stall.
+/// When level 0 has this many sorted runs, a compaction ignores its rate limit, because writers would soon stall.
 const RUNS_HURRY: usize = 8;
 
 thread_local! {
-    /// The rate-limited compaction that this thread runs, and its keyspace. The compaction filter reads this value, as
-    /// fjall calls the filter on the compacting thread.
+    /// The rate-limited compaction that is running on this thread, and its keyspace. fjall calls the compaction filter
+    /// on the same thread, so the filter can find the compaction here.
     static RUNNING: RefCell<Option<(Arc<Compaction>, Keyspace)>> = const { RefCell::new(None) };
     /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
     static HAS_MERGED: Cell<bool> = const { Cell::new(false) };

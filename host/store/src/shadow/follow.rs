@@ -1,12 +1,14 @@
-//! The shadow's thread: backfills the shadow engine, applies the queued batches, and compares it with the primary.
+//! The thread that runs the shadow (mirror) engine. It copies the primary's existing data (backfill), applies queued
+//! write batches, and compares the two engines.
 //!
-//! The backfill copies pages of the primary's current data between batches. It holds no long snapshot, which would keep
-//! old versions on disk for hours. So a page may already include batches that are still queued. That is harmless,
-//! because changes are idempotent. The engines are equal once the shadow has applied all batches that were queued
-//! before the last page.
+//! The backfill copies one key range at a time, between two batches. It reads the primary's current data, because a
+//! snapshot would keep old versions on disk for hours. So a copied range may already contain writes that are still in
+//! the queue. Applying them again is harmless, because writes are idempotent. The engines are equal once the shadow has
+//! applied all batches that were queued before the backfill ended.
 //!
-//! A comparison takes a snapshot of the primary and the number of queued batches together, under the write lock. The
-//! shadow applies exactly that many batches before its own snapshot. So replication lag never shows as a difference.
+//! For a comparison, the thread locks out writers, takes a snapshot of the primary, and counts the queued batches. It
+//! applies exactly those batches to the shadow, and then takes a snapshot of the shadow. So both snapshots contain the
+//! same writes, even if the shadow lags behind.
 
 use super::{Next, ShadowSetup, Shared, write_mark};
 use crate::beacons::Beacons;

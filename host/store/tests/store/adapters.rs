@@ -17,8 +17,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// A mock storage adapter that XORs each value with `mask`. The output starts with the mask, to detect values that were
-/// encoded with another mask. The output ends with a checksum of the row's name and value, to detect corruption.
+/// A mock storage adapter that XORs each value with `mask`. An encoded value starts with the mask, so the adapter can
+/// detect a value written with another mask. It ends with a checksum of the entry's name and value, so the adapter can
+/// detect corruption.
 #[derive(Default)]
 struct Mask {
     form: String,
@@ -181,7 +182,8 @@ fn a_batch_takes_one_adapter_call_and_so_does_each_page_of_a_scan() {
     store.apply(batch.collect(), Durability::Os).unwrap();
     assert_eq!((mask.calls.load(Relaxed), mask.largest.lock().unwrap().0), (1, 400));
     assert_eq!(pairs(&*store, Table::Records).len(), 400);
-    // The adapter gets one call for the write, and five for the scan, with 16, 32, 64, 128 and 160 values.
+    // The write makes one call to the adapter. The scan makes five calls, with batches of 16, 32, 64, 128 and 160
+    // values.
     assert_eq!(mask.calls.load(Relaxed), 6);
 }
 
@@ -239,7 +241,8 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Corrupt two records behind the adapters: key `b` gets the stored value of key `c`, and key `a` gets garbage.
+        // Corrupt two records directly in the engine. Overwrite the value of key `a` with garbage, and that of key `b`
+        // with the stored value of key `c`.
         without_adapters(directory.path(), |store| {
             let c = store.get(Table::Records, b"c").unwrap().unwrap();
             let batch = vec![put(Table::Records, "b", c), put(Table::Records, "a", "\u{1}")];
@@ -250,13 +253,14 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         assert_eq!((found[0].1[0], found[1].1[0], &found[2].1[..]), (UNREADABLE, UNREADABLE, &b"c"[..]));
         assert_eq!(store.get(Table::Records, b"b").unwrap().unwrap()[0], UNREADABLE);
         assert_eq!(&store.get(Table::Records, b"a").unwrap().unwrap()[..], [UNREADABLE, 1], "its bytes are kept");
-        // A value that the adapter decodes to the wrong length also counts as unreadable.
+        // If the adapter returns a decoded value with the wrong length, the store also reports the value as unreadable.
         mask.fault.store(LENGTHENS, Relaxed);
         assert_eq!(store.get(Table::Records, b"c").unwrap().unwrap()[0], UNREADABLE);
     }
 }
 
-/// Opens the store without adapters and runs `work`. The adapters are temporarily removed from the store's marker file.
+/// Opens the store with its adapters bypassed, and runs `work` on it. To allow that, this temporarily removes the
+/// adapters from the file that describes the store's format.
 fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
@@ -278,8 +282,8 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Flip a bit in the mock adapter's XOR mask, which plays the role of an encryption key id. In the stored value,
-        // the mask follows the format byte and the length.
+        // Simulate a corrupt encryption key id: flip a bit in the XOR mask that the mock adapter stores with the value.
+        // The mask is the third stored byte, after the format byte and the length.
         let mut flipped = Vec::new();
         without_adapters(directory.path(), |store| {
             flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
@@ -330,8 +334,8 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
     }
 }
 
-/// The node crashes at the end of a migration, before the new store has opened. The next start must succeed with the
-/// old adapters, the new adapters, or a third configuration.
+/// Tests a crash at the end of a migration, before the migrated store has been opened. The node must then start with
+/// any configuration: the old adapters, the new adapters, or a third set.
 #[test]
 fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
     for engine in durable() {
@@ -347,8 +351,8 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // A crash may also leave a third store in `building/`. Older releases could start a second migration, and fail
-        // before switching to the new copy.
+        // Also test with a third store in `building/`. An older release leaves one there if it starts a second
+        // migration and then fails.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();

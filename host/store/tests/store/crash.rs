@@ -35,8 +35,8 @@ fn a_kill_during_creation_leaves_a_directory_that_opens() {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("store");
             let mut writer = Writer::start(engine, &path, Durability::Sync);
-            // Wait until the writer process begins to create the store. The delay before the kill then grows each
-            // round, to cover every moment from the first file to the first writes.
+            // Wait until the writer process begins to create the store, and kill it after a delay. The delay grows with
+            // each round, so the kills hit every stage from the first file to the first writes.
             while !path.join("building").exists() && !path.join("live").exists() {
                 assert!(writer.is_running(), "{engine}: the writer ended before its first file, in round {round}");
                 sleep(Duration::from_micros(100));

@@ -128,7 +128,7 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         };
         assert!(matches!(refused, StoreError::Full(_)), "{engine}: {refused:?}");
         model.check(&*store, n);
-        // Rewrite an existing log entry, so that the store's expected contents do not change.
+        // Test writes to the Raft log by writing an existing entry again. That leaves the store's contents unchanged.
         let entry =
             history::batch(n).into_iter().find(|change| matches!(change, Change::Put { table: Table::Log, .. }));
         let log_write = || entry.iter().cloned().collect();
@@ -139,7 +139,7 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         model.check(&*store, n);
         let begun = Instant::now();
         let full = loop {
-            // Keep filling the disk, because compactions free space.
+            // Fill the disk again before each write, because compactions may have freed space.
             while free(&disk.path) > 0 {
                 grow(&ballast);
             }
@@ -163,13 +163,15 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
 fn fjall_reserves_space_for_compactions_even_if_the_reserve_is_tiny() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {
         let Some(disk) = SmallDisk::mount() else { return };
-        // With these options an SSTable has 2 MiB, so fjall reserves 48 MiB of disk space for compactions.
+        // fjall keeps disk space for 24 SSTables free for compactions. With these options an SSTable has 2 MiB, so that
+        // is 48 MiB.
         let options = Options { memtable_bytes: 1 << 20, reserve_bytes: 1, ..small(engine, &disk.path.join("store")) };
         let store = open(&options).unwrap();
         store.apply(history::batch(1), Durability::Sync).expect("the disk has free space");
         drop(store);
         let ballast = ballast(&disk.path, 40 << 20);
-        // The reserved disk space depends on the memtable size at creation. A smaller size now must not reduce it.
+        // The store reserves disk space in proportion to the memtable size that it was created with. Reopening it with
+        // smaller memtables must not shrink that reserve.
         let store = open(&Options { memtable_bytes: 128 << 10, ..options }).unwrap();
         let refused = store.apply(history::batch(2), Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");

@@ -118,7 +118,8 @@ impl Writer {
         let (send, acks) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                // The test harness prints the test's name in front of the child process's first line of output.
+                // Search the whole line for `ack `, because the test harness prints the test's name at the start of the
+                // child process's first line.
                 if let Some(n) = line.split("ack ").nth(1).and_then(|n| n.parse().ok()) {
                     let _ = send.send(n);
                 }

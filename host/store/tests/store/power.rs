@@ -126,8 +126,8 @@ fn rocksdb_does_not_replay_a_journal_whose_predecessor_lost_its_end() {
     }
 }
 
-/// Linux reports a write-back error only once per open file. A worker of fjall may consume the error while a durable
-/// write waits to sync the same journal. That write must fail too.
+/// A durable write must fail if it waits behind an fsync of the same journal, and that fsync fails. Linux reports a
+/// write-back error only once per open file. So a second fsync on fjall's descriptor would wrongly succeed.
 #[test]
 fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {

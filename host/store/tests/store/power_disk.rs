@@ -155,8 +155,8 @@ impl State {
         Ok(())
     }
 
-    /// Counts a rename of `ino` towards the scheduled power cut; only directories count. Returns the cut when it is
-    /// due.
+    /// Called for each rename. If `ino` is a directory, decrements the number of renames left until the scheduled power
+    /// cut. Returns that power cut when the number reaches zero.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan

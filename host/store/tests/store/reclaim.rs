@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const VALUE_BYTES: u64 = 16 << 10;
 /// Number of values that make up 16 MiB.
 const KEYS: u64 = 1_024;
-/// Test records numbered `SMALL` or higher have values of only 1 KiB, and keys that begin with a hash.
+/// The number of the first small test record. Small records have values of 1 KiB, and keys that begin with a hash.
 const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
 const FIXED_BYTES: u64 = 4 << 20;
@@ -95,7 +95,8 @@ fn compact(store: &dyn Store) {
 
 #[test]
 fn a_requested_compaction_frees_deleted_data_and_keeps_the_rest() {
-    // With small memtables, fjall merges level by level. With large ones, it merges all levels at once.
+    // Test both ways to compact fjall. Small memtables make the store merge one LSM level at a time, and large ones
+    // make it merge all levels at once.
     for (engine, memtable_bytes) in durable().flat_map(|engine| [(engine, 128 << 10), (engine, 8 << 20)]) {
         let home = tempfile::tempdir().unwrap();
         let options = Options { memtable_bytes, ..small(engine, home.path()) };
@@ -225,11 +226,12 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     // 12 MiB are deleted, and 20 MiB remain.
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
-    // Skip RocksDB: its files of 64 MiB are too large for an incremental compaction on this small disk.
+    // Skip RocksDB. It compacts whole files of 64 MiB, and this test's small disk has no room for that.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        // Reserve the disk space of 24 fjall SSTables, as the default options do with their larger SSTables.
+        // Keep enough disk space free for 24 of this test's small fjall SSTables. The default options also keep space
+        // for 24 SSTables.
         let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
         fill(&*store, deleted.start..live.end);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.

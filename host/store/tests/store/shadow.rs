@@ -138,8 +138,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
         drop(store);
         let store = open(&options).unwrap();
         let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Write until many entries have been compared. The writes hit keys both before and after the backfill has
-        // copied them to the shadow engine.
+        // Keep writing until many entries have been compared. Meanwhile the existing data is being copied to the shadow
+        // (mirror) engine, so the writes hit both copied and uncopied keys.
         while stats(&*store).compared < 10_000 {
             n += 1;
             let mut changes = batch(n);

@@ -182,8 +182,8 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // Simulate lost synced writes: copy the file with the last synced write position into an older copy of the
-        // store.
+        // Simulate a disk that lost synced writes. The file `floor` records how far the store was synced. Copy it into
+        // an older copy of the store, which lacks the latest writes.
         let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
@@ -232,7 +232,8 @@ fn a_power_cut_at_any_step_loses_nothing() {
         let cuts = (1..=RENAMES).flat_map(|rename| [(rename, false), (rename, true)]);
         let cuts = cuts.chain([(RENAMES + 1, false)]).flat_map(|cut| [(cut, false), (cut, true)]);
         for ((rename, after), torn) in cuts {
-            // fjall assumes that syncing a new file also persists its directory entry. Linux does that; POSIX need not.
+            // fjall assumes that an fsync of a new file also persists the file's directory entry. Linux guarantees
+            // that, but POSIX does not.
             let disk = PowerDisk::new(u64::from(rename)).like_linux();
             let Some(session) = disk.mount(mountpoint.path()) else { return };
             fill(from, &directory);
