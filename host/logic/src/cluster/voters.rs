@@ -30,13 +30,14 @@ impl State {
         (voters != *voting && majority(voting) && majority(&voters)).then_some(voters)
     }
 
-    /// The desired voters, given the present voters and the members that are `ready` to vote.
+    /// Chooses the desired Raft voters among the present voters and the members that are `ready` to vote.
     ///
-    /// - With two members, both vote, so that the log is on two disks. With more, the number of voters is odd, because
-    ///   a fourth voter tolerates no further failure.
-    /// - **An unresponsive voter keeps its vote** until it leaves, is replaced or is declared dead. Otherwise, after a
-    ///   restart of all nodes, the log could depend on the leader's disk alone. Only if the number of voters must fall,
-    ///   because other members left, do unresponsive voters lose their vote first.
+    /// - With two members, both vote, so that the log is on two disks. With more, the number of voters is odd: four
+    ///   voters tolerate no more failures than three.
+    /// - **An unresponsive voter keeps its vote** until it leaves, is replaced or is declared dead. Otherwise, the
+    ///   first leader after a full outage could remove the voters that are still down, and be left with the only copy
+    ///   of the log.
+    /// - If other members left and fewer voters are needed, unresponsive voters are removed first.
     /// - Voters are spread over zones. On a tie, present voters are preferred.
     /// - Leaving members lose their vote.
     /// - While the cluster forms, the bootstrap node is the only voter until all expected members have joined.
@@ -78,7 +79,7 @@ impl State {
             *crowd.entry(zone).or_default() += 1;
             voters.insert(node);
         }
-        // If no member is eligible, keep the present voters. The log would be lost otherwise.
+        // If no member is eligible, keep the present voters. A Raft group without voters would lose its log.
         if voters.is_empty() { voting.clone() } else { voters }
     }
 }

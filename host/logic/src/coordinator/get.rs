@@ -57,15 +57,15 @@ impl Owner {
         }
     }
 
-    /// Returns what read repair must send to this owner: the versions that it lacks from the record `merged`, and the
-    /// dots (ids) of superseded versions.
+    /// Returns what read repair must send to this owner: the versions of `merged` that the owner lacks, and the dots of
+    /// superseded versions.
     ///
-    /// An owner may lack no version, but still store versions that lost a conflict. Such an owner gets all versions of
-    /// `merged`, which makes it resolve the conflict again.
+    /// An owner may have all versions of `merged`, plus stale versions that lost a conflict. Read repair then resends
+    /// all versions of `merged`, so that the owner resolves the conflict again.
     ///
-    /// The superseded dots make the owner delete old versions. But each new version travels in its own message, which
-    /// can be lost. The owner could then delete a version whose replacement never arrives. So the dots are omitted if
-    /// more than one version is missing. A later read can send them.
+    /// The dots are omitted if the owner lacks more than one version. Each version is sent in its own message, and one
+    /// message may be lost. The dots in another message would then delete an old version whose replacement never
+    /// arrived. A later read repair can send the dots.
     fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
         let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
@@ -82,7 +82,7 @@ impl Owner {
         }
     }
 
-    /// Whether the coordinator still waits for this owner to send what `want` names: the record or its digest.
+    /// Whether a request of the kind `want` (full record or digest) was sent to this owner and is still unanswered.
     fn is_pending(&self, want: Want) -> bool {
         let open = match self.response {
             Response::Nothing => true,
@@ -197,8 +197,8 @@ impl ReadOp {
         Self { quorum, ..self }
     }
 
-    /// Makes the read wait for a version with at least this timestamp, for the guarantees of
-    /// [`crate::protocol::session`].
+    /// Makes the read wait for a version whose timestamp is at least `timestamp_min`. This provides session guarantees:
+    /// see [`crate::protocol::session`].
     #[must_use]
     pub fn at_least(self, timestamp_min: Hlc) -> Self {
         Self { timestamp_min, ..self }
@@ -341,9 +341,9 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
-            // No owner has returned the full record yet, so keep a request for it in flight. When hedging, request the
-            // record from a second owner, even if digests have arrived quickly. Digests may come from a cache, so they
-            // don't show that an owner's disk is fast.
+            // No owner has returned the full record yet, so make sure that one request for it is in flight. When
+            // hedging, also request the record from a second owner, even if all digests arrived quickly. An owner with
+            // a slow disk can still serve digests from its cache.
             if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
                 let known = self
                     .owners

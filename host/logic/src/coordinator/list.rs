@@ -1,8 +1,9 @@
 //! The coordinator's state machine for a quorum read of one page of a range or a scan.
 //!
-//! The first owner that answers is the *lead*, and the last key of its page ends the *interval*. The other owners of
-//! the quorum return only their differences from the lead's page in that interval. An owner that stops reading earlier
-//! shortens the interval. So R owners have read every returned key, and every gap between two keys.
+//! The coordinator first reads a page from one owner, the *lead*. The key range of that page is the *interval*. The
+//! other owners of the quorum read the same interval, and return only the records that differ from the lead's. If one
+//! of them stops early, the interval is cut at that key. So R owners have read the whole interval, and the result can't
+//! skip a key that one of them has.
 //!
 //! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
@@ -41,8 +42,8 @@ enum Response {
 struct Owner {
     node: NodeId,
     response: Response,
-    /// How the owner was queried. `Some(true)`: for all its records. `Some(false)`: only for its differences from the
-    /// first owner that answered. `None`: not at all.
+    /// What the coordinator requested from this owner. `Some(true)`: all records in the key range. `Some(false)`: only
+    /// the records that differ from the first owner's answer. `None`: nothing yet.
     asked: Option<bool>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
@@ -80,8 +81,8 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
-    /// The keys whose values await the keyspace's plugin, and the key at which the range read stopped. `None` unless
-    /// the range read is waiting for the plugin.
+    /// The state of a range read that is paused until the keyspace's plugin has processed its values: the keys found,
+    /// and the key at which reading stopped. `None` if the read is not paused.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
@@ -256,8 +257,8 @@ impl ListOp {
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // The first owner's answer fixes the key range. Let the other owners return the maximum number of records,
-            // because the first owner may be missing many records in that range.
+            // The first owner's answer determines the page's key range. The other owners may have many more records in
+            // that range than the first owner, so give them the highest record limit.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -305,8 +306,8 @@ impl ListOp {
         }
     }
 
-    /// Hedges a slow read by querying one more owner. A read for a watch hedges only after the owner that supplies the
-    /// watch's changes has answered.
+    /// Hedges a slow read by querying one more owner. If the read serves a watch, it must first hear from the owner
+    /// that the watch gets its changes from. Until then, this method does nothing.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
@@ -405,8 +406,8 @@ impl ListOp {
         } else {
             record
         };
-        // If the keyspace's resolver reads values, include the tombstones among the conflicting versions. The resolver
-        // decides whether a delete wins.
+        // If a resolver plugin merges the siblings, pass it the tombstones too. The plugin decides whether a delete
+        // wins.
         let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
         let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
         let mut versions: Vec<Version> = if self.policy.typed() {
@@ -482,8 +483,8 @@ impl ListOp {
                 break;
             }
         }
-        // When only partition keys are listed, each must appear once. So continue after all sort keys of the last
-        // partition key in the page.
+        // A listing of partition keys must return each key only once. So the next read skips the remaining records of
+        // the last partition key that was returned.
         if let (Some(last), Some(at)) = (last, &mut stop) {
             *at = last.max(at.clone());
         }

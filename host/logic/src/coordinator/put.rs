@@ -60,8 +60,8 @@ pub struct ReplicaSet {
     /// The write quorum W. The first number applies to the old owners of a moving partition, and the second to its new
     /// owners. Without a move, only the first number applies.
     pub needed: [u8; 2],
-    /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
-    /// the old owners of a moving partition, and the second to its new owners.
+    /// The number of acknowledgements that make the write's timestamp final, so that retries can't raise it. While a
+    /// partition moves, the first number applies to its old owners and the second to its new owners.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -77,9 +77,9 @@ impl ReplicaSet {
         let owners = placement.all();
         let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // Compute the number of acknowledgements after which retries must keep the write's timestamp. That many owners
-        // form a majority, and overlap every write quorum. So if an acknowledged write has a later timestamp, one of
-        // these owners reports it.
+        // Compute how many acknowledgements make the write's timestamp final, so that retries can't raise it. That
+        // takes a majority of the owners, and at least N - W + 1. Those owners overlap every write quorum, so one of
+        // them reports any acknowledged write with a later timestamp.
         let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -126,8 +126,8 @@ pub struct WriteOp {
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
     pub is_operation: bool,
-    /// The coordinator's epoch when the request began. A CRDT operation begins before its quorum read, not at its
-    /// write.
+    /// The coordinator's epoch when the request began. A CRDT operation reads before it writes, so its epoch is the one
+    /// from before the read.
     pub began: Epoch,
     /// The owners of the key. Quorum counting identifies each owner by its index in this list.
     pub owners: Vec<NodeId>,
@@ -143,17 +143,17 @@ pub struct WriteOp {
     /// ring for the same epoch.
     pub ring_digest: RingDigest,
     stage: Stage,
-    /// The number of unused dot counters directly below this write's dot. The write supersedes these dots, so that the
-    /// causal context has no gap.
+    /// The number of counters that the dot allocator jumped over before it chose this write's dot. The write marks them
+    /// as superseded, so that the causal context has no gap.
     skipped: u64,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// The number of acknowledgements after which retries must keep the write's timestamp. The first number applies to
-    /// the old owners of a moving partition, and the second to its new owners.
+    /// The number of acknowledgements that make the write's timestamp final, so that retries can't raise it. While a
+    /// partition moves, the first number applies to its old owners and the second to its new owners.
     ordering: [u8; 2],
-    /// The number of times that owners have rejected the current attempt's timestamp as stale. This count limits the
-    /// resends to [`MERGES_MAX`].
+    /// The number of times that owners have rejected the current attempt's timestamp as stale. The coordinator resends
+    /// the write with the same timestamp at most [`MERGES_MAX`] times.
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -164,7 +164,7 @@ pub struct WriteOp {
     spread: Spread,
     /// Whether the wait for slow owners has ended, so that fallback nodes may substitute for them.
     owners_overdue: bool,
-    /// The data type's reply to the client.
+    /// The result of the CRDT operation, which the plugin produced for the client.
     plugin_reply: Option<Bytes>,
 }
 
@@ -239,12 +239,12 @@ impl WriteOp {
         (self.ordering, self.stale_answers) = (ordering, 0);
     }
 
-    /// Whether the timestamp of the write is final, so that retries must keep it.
+    /// Whether the write's timestamp is final, so that retries must not raise it.
     ///
-    /// The timestamp becomes final once the owners that stored the write form a majority and overlap every write
-    /// quorum. If an earlier acknowledged write had a higher timestamp, one of these owners would have reported it. So
-    /// a higher timestamp that appears afterwards belongs to a newer write, whose client may have read this write.
-    /// Raising this write's timestamp would wrongly overwrite that newer write.
+    /// The timestamp is final once a majority of the owners, and at least N - W + 1, have stored the write. These
+    /// owners overlap every write quorum, so they would have reported any earlier acknowledged write with a higher
+    /// timestamp. A higher timestamp that is reported later must belong to a newer write, whose client may have read
+    /// this one. Raising the timestamp then would wrongly overwrite that newer write.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.stage == Stage::Ordered
@@ -257,8 +257,8 @@ impl WriteOp {
         self.version = version;
     }
 
-    /// Makes the write supersede the `skipped` unused dots directly below its own dot, so that the causal context has
-    /// no gap. See [`Allocated::skipped`].
+    /// Marks the `skipped` counters directly below the write's dot as superseded. The dot allocator jumped over these
+    /// counters, which would leave a gap in the causal context. See [`Allocated::skipped`].
     pub fn supersede_skipped(&mut self, skipped: u64) {
         self.skipped = skipped;
         self.superseded.add_preceding(self.version.dot, skipped);
@@ -302,8 +302,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If the write repeats a CRDT
-    /// operation that was already applied, the dot is that of the original attempt.
+    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If this write is itself a retry of
+    /// a CRDT operation that was already applied, returns the dot of the attempt that applied it.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity =
@@ -391,8 +391,8 @@ impl WriteOp {
         self.owners.iter().enumerate().filter_map(open)
     }
 
-    /// The owners that need a hint: they have not acknowledged or permanently refused, and no fallback node has a hint
-    /// for them.
+    /// Returns the owners that need a hint. An owner needs none if it has acknowledged, if it has refused permanently,
+    /// or if a fallback node already has a hint for it.
     pub fn owners_needing_hints(&self) -> impl Iterator<Item = NodeId> + '_ {
         let needs_no_hint = |i| self.tally.acked(i) || self.tally.hinted(i) || self.refused_permanently & 1 << i != 0;
         self.owners.iter().enumerate().filter(move |(i, _)| !needs_no_hint(*i)).map(|(_, node)| *node)
@@ -433,7 +433,8 @@ impl WriteOp {
             }
             WriteOutcome::DedupAnswer(_) => {}
             WriteOutcome::NotApplied(_) if self.is_already_applied() => return Next::Done(Err(self.quorum_lost())),
-            // This node has no capacity for a plugin instance, but another owner may be able to coordinate the write.
+            // This node has no room to run the CRDT plugin. Report that it is busy, because another owner may be able
+            // to coordinate the write.
             WriteOutcome::NotApplied(TypeError::NoSpace(_)) => {
                 return Next::Done(Err(self.no_dot_error(Refused::Busy)));
             }
@@ -462,9 +463,9 @@ impl WriteOp {
         self.next()
     }
 
-    /// Counts an owner's rejection of the write's timestamp as stale. Returns true if the timestamp is final, and the
-    /// coordinator should resend the write unchanged. Owners that run an older release reject every such resend, so
-    /// there are at most [`MERGES_MAX`] resends.
+    /// Records that an owner rejected the write's timestamp as stale. Returns true if the coordinator should resend the
+    /// write with the same timestamp, because that timestamp is final. Owners on an older release reject every such
+    /// resend, so the resends are limited to [`MERGES_MAX`].
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX
@@ -544,8 +545,8 @@ impl WriteOp {
     /// was written.
     fn no_dot_error(&self, refused: Refused) -> OpError {
         match refused {
-            // Don't report that nothing was written: after a storage failure, the write may be on disk. If the client
-            // retried through another owner, the same write would become a second version.
+            // Report an unknown outcome, because the write may be on disk despite a storage failure. A client that is
+            // told "nothing was written" may retry through another owner, which would create a duplicate version.
             Refused::Store | Refused::TooManySiblings => self.quorum_lost(),
             _ if self.is_already_applied() => self.quorum_lost(),
             refused => OpError::NoDot { refused: refused.to_string() },

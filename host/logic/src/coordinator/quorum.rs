@@ -46,8 +46,8 @@ impl Spread {
 /// Counts which owners of a key have acknowledged a request and which have refused. An owner is identified by its index
 /// in the owner list.
 ///
-/// In a sloppy quorum, an owner and its fallback node share one *slot*, which counts once. Delivering the hint moves
-/// the copy from the fallback node to the owner, so the number of copies never falls below the count.
+/// In a sloppy quorum, an owner and its fallback node share one *slot*, and count as one acknowledgement. The fallback
+/// node deletes its hint after delivering it to the owner, so only one of their two copies lasts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tally {
     owners: u8,
@@ -192,8 +192,9 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// Counts the quorums that `owner` belongs to and that are not reached yet. A moving partition has two quorums. The
-    /// bit set `slots` has the owners that count as having acknowledged.
+    /// Counts the unmet quorums in which `owner` takes part. The result can be 2 while a partition moves, because its
+    /// old and its new owners each need a quorum. The bit set `slots` holds the owners that count as having
+    /// acknowledged.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);

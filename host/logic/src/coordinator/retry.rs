@@ -32,8 +32,8 @@ pub struct WriteIdentity {
     pub expires_ms: u64,
     /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
-    /// The number of unused dot counters directly below `dot`. The write supersedes these dots, so that the causal
-    /// context has no gap.
+    /// The number of counters that the dot allocator jumped over before it chose `dot`. The write marks them as
+    /// superseded, so that the causal context has no gap.
     pub skipped: u64,
 }
 
@@ -116,8 +116,8 @@ impl RetryCache {
         }
     }
 
-    /// Marks a retried CRDT operation as in progress, regardless of earlier attempts. The caller must first ask the
-    /// owners whether they already applied the operation: see `node::requests::dedup`.
+    /// Marks a retried CRDT operation as in progress, regardless of the cached outcome of earlier attempts. Call this
+    /// only after asking the owners whether they already applied the operation: see `node::requests::dedup`.
     pub fn resume(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,

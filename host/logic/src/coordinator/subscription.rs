@@ -50,8 +50,8 @@ pub struct Subscription {
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// When the client must get its next resume token, and the index of the watched partition that changed last. `None`
-    /// if the last message to the client had a token.
+    /// Set after the watch has sent changes without a resume token. Holds the deadline for sending a token, and the
+    /// index of the partition that changed last.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -102,8 +102,8 @@ impl Subscription {
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if more && poll.cursor.pass.is_some() {
-            // Finish listing this partition's keys before starting on another partition. Each unfinished listing makes
-            // the resume token larger.
+            // The watch is sending this partition's existing keys. Finish that before starting another partition,
+            // because the resume token must store a position for each unfinished partition.
             self.due.push_front(index);
         } else if more {
             self.due.push_back(index);

@@ -56,14 +56,14 @@ pub type BucketDigests = Vec<u128>;
 /// The epochs that a digest covers, relative to the current epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
-    /// All epochs older than the previous epoch.
+    /// All epochs before the latest two.
     Closed,
     /// The epoch before the current one.
     Previous,
     /// The current epoch, whose digests change while clients write.
     Open,
-    /// Selects the records of all epochs at once. Partition moves need this: a concurrent write can change a record's
-    /// epoch, so separate comparisons could miss the record.
+    /// All epochs together. Partition moves need this, because a write moves its record into the current epoch. A
+    /// transfer that went epoch by epoch could miss such a record.
     Any,
 }
 
@@ -81,7 +81,7 @@ impl Age {
         }
     }
 
-    /// Whether `epoch` belongs to this age group. Ages are relative to the epoch `current`.
+    /// Whether `self` selects `epoch`, given that the cluster's current epoch is `current`.
     #[must_use]
     pub fn spans(self, epoch: Epoch, current: Epoch) -> bool {
         self == Self::Any || Self::of(epoch, current) == Some(self)
@@ -92,17 +92,17 @@ impl Age {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
     pub partition: PartitionId,
-    /// The lowest replication factor to include in the comparison. Keyspaces with a lower factor are not stored on both
-    /// of the comparing owners.
+    /// The comparison covers only keyspaces with at least this replication factor. Keyspaces with fewer replicas are
+    /// stored on at most one of the two nodes.
     pub copies_min: u8,
     /// The cluster's epoch when the two owners compare their records. The field `age` is relative to this epoch.
     pub epoch: Epoch,
     pub age: Age,
-    /// The epoch up to which the partition's tombstones are purged. Both owners must agree on this epoch. Otherwise one
-    /// owner would send purged tombstones back to the other.
+    /// The epoch up to which the partition's tombstones are purged. Anti-entropy requires this epoch to be equal on
+    /// both owners. Otherwise one owner would send tombstones that the other has already purged.
     pub purged: Epoch,
-    /// The epoch to which tombstone GC wants to advance the partition's GC watermark. Zero if tombstone GC did not
-    /// request this comparison.
+    /// If tombstone GC requested this comparison, the epoch up to which it wants to purge the partition's tombstones.
+    /// Otherwise zero.
     pub closed: Epoch,
 }
 
@@ -114,7 +114,7 @@ pub struct Delta {
     /// The bucket's index, below [`BUCKETS`].
     pub bucket: u16,
     pub epoch: Epoch,
-    /// The amount to add to the bucket's digest, with wrapping.
+    /// The amount to add to the bucket's digest, modulo 2^128.
     pub digest: u128,
 }
 
@@ -133,8 +133,9 @@ pub trait Digests: Send + Sync {
     /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records newer
-    /// than `range.epoch`, because it keeps separate digests only for the latest two epochs.
+    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records from an
+    /// epoch after `range.epoch`. Only the latest two epochs have separate digests, so those of `range.epoch` may
+    /// already be summed with older ones.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the changes that correct a bucket's digests. The argument `records` holds the correct digest for each
@@ -156,7 +157,8 @@ pub trait Digests: Send + Sync {
     /// unknown and its id is below `next`, the first unassigned id.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
-    /// The buckets within `buckets` whose digests differ from `records`, the digests recomputed from the store.
+    /// Returns the buckets within `buckets` whose digests are wrong. The argument `records` holds the correct digests,
+    /// recomputed from the stored records.
     fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16>;
 }
 
@@ -259,8 +261,8 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // A plain sum of the bucket digests is enough, although a sum ignores their positions. Each version's hash already
-    // includes the record's key, and the key determines the bucket.
+    // A plain sum can't tell which bucket a digest came from, but that is safe. Each digest is computed from record
+    // keys, and a key always belongs to the same bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

@@ -19,8 +19,8 @@ use crate::model::context::Context;
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// The value of `trusted_from` between a data loss and the next dot allocation. It means that no dot counter stored in
-/// a record is safe to increment.
+/// A sentinel for `trusted_from`, set after a data loss and cleared at the next dot allocation. It means that any
+/// record may have lost its latest dots, so incrementing a record's counter could reuse a dot.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
@@ -37,14 +37,15 @@ pub struct DotAllocator {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocated {
     pub counter: u64,
-    /// The number of unused counters directly below `counter`. The write must supersede them, so that the causal
-    /// context has no gap.
+    /// The number of counters that the allocator jumped over to reach `counter`. The write must mark them as
+    /// superseded, so that the causal context has no gap.
     pub skipped: u64,
 }
 
 impl DotAllocator {
-    /// Marks all dot counters stored in records as unsafe to increment, because the records may lack their latest dots.
-    /// Call this after records were lost, dropped or restored from other owners, and before the next write.
+    /// Reports a data loss to the dot allocator. A record may now lack its latest dots, so incrementing its highest
+    /// counter could reuse a dot. Call this after records were lost, dropped or restored from other owners, and before
+    /// the next write.
     pub fn mark_lost(&self) {
         self.trusted_from.store(LOST, Ordering::Release);
     }

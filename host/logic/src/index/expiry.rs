@@ -39,7 +39,7 @@ pub fn read_entry_key(mut key: &[u8]) -> Option<(u32, &[u8])> {
 #[must_use]
 pub fn entries_span(partition: PartitionId, wall_ms: u64) -> (Bytes, Bytes) {
     let last = u32::try_from(wall_ms / 1_000).unwrap_or(u32::MAX);
-    // This bound is above every record's storage key, because no record has the keyspace id `u32::MAX`.
+    // The nine `0xFF` bytes sort after every record's storage key, because no record has the keyspace id `u32::MAX`.
     (entry_key(partition, 0, &[]), entry_key(partition, last, &[u8::MAX; 9]))
 }
 

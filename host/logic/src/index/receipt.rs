@@ -5,16 +5,18 @@
 //! 7 | u64 id                 varint node, incarnation, counter | u64 timestamp
 //! ```
 //!
-//! Receipts are stored in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt names the version that first contained
-//! the operation. A record contains the operation exactly if its causal context contains that version. So a receipt
-//! needs no update when later operations replace the version. Conditional writes can use the same test to find their
-//! own write among the ancestors of a version.
+//! Receipts are stored in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt holds the dot of the version that the
+//! operation produced. A record includes the operation exactly if its causal context contains that dot. So a receipt
+//! stays valid when later operations replace the version. A conditional write can use the same test to learn whether it
+//! was already applied.
 //!
 //! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans a few stored receipts, and
-//! removes the expired ones. The scan starts at the id of the first new receipt. Ids are hashes, so these scans
-//! eventually reach all receipts. Tombstone GC also scans the receipts, because a node may get no further operations.
+//! removes the expired ones. The scan starts at the id of the first new receipt. Ids are hashes, so the scans start at
+//! random points and eventually reach all receipts. Tombstone GC also removes expired receipts, in case a node gets no
+//! further operations.
 //!
-//! A receipt that seems far too old, or is from the future, was stored before the clock was set. Its lifetime restarts.
+//! If a receipt's timestamp is implausibly old or in the future, the wall clock was probably wrong when the receipt was
+//! stored. Such a receipt is kept, and its lifetime starts again.
 
 use crate::model::context::{get_varint, put_varint};
 use crate::model::id::{Dot, Incarnation, Key, NodeId};
@@ -29,8 +31,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// operation.
 pub const KEPT_MS: u64 = 600_000;
 
-/// If a deduplication receipt seems older than this many milliseconds, the clock is assumed to have jumped. Under
-/// steady writes, receipts are removed long before they reach this age.
+/// A deduplication receipt that seems older than this many milliseconds indicates a jump of the wall clock. Under
+/// steady writes, expired receipts are removed long before they reach this age.
 const IMPLAUSIBLE_MS: u64 = 4 * KEPT_MS;
 
 const RECEIPTS: u8 = 7;
@@ -113,8 +115,8 @@ pub fn changes(store: &dyn Store, receipts: &[Receipt]) -> Vec<Change> {
     changes
 }
 
-/// Scans up to `count` receipts (proofs of applied operations), starting at the key `from`. Appends a deletion to
-/// `changes` for each expired receipt. Returns the last scanned key if more receipts may follow.
+/// Cleans up deduplication receipts. Scans up to `count` of them, starting at the key `from`, and appends a deletion to
+/// `changes` for each expired one. Returns the last scanned key if more receipts may follow.
 ///
 /// # Errors
 /// When the store can't read.

@@ -80,7 +80,8 @@ pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark
     known.then(|| (PartitionId(at.get_u16()), mark))
 }
 
-/// The store change that resets a partition to the state in which none of its tombstones were ever purged.
+/// Returns the store change that deletes a partition's purge mark. The mark records up to which GC watermark this node
+/// has purged the partition's tombstones.
 #[must_use]
 pub fn unmark(partition: PartitionId) -> Change {
     Change::Delete { table: Table::Digests, key: key(MARKS, partition).into() }

@@ -41,7 +41,8 @@ id!(
     PartitionId(u16), "p"
 );
 id!(
-    /// The number of the cluster's configuration. Each write records the epoch in which its coordinator created it.
+    /// The version number of the cluster's configuration. Each write is stamped with the epoch that its coordinator was
+    /// in.
     Epoch(u64), "e"
 );
 id!(

@@ -31,7 +31,7 @@ pub struct Limits {
     /// Maximum offset between the wall clocks of two nodes, in milliseconds. A clock with a larger offset counts as
     /// wrong.
     pub clock_offset_max_ms: u64,
-    /// Maximum number of jobs that wait for this node's disk. At the limit, the node rejects reads and writes of its
+    /// Maximum number of disk operations queued on this node. At the limit, the node rejects reads and writes of its
     /// records, from peers and from its own clients.
     pub disk_jobs_max: usize,
     /// Maximum number of messages from a later epoch that this node buffers until it reaches that epoch.

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Returns a key's cutoff at `wall_ms`: CRDT states that were created before the cutoff count as deleted. The result is
 /// the latest cutoff in `versions`, raised so that expired values count as deleted too.
 ///
-/// A state that was created after an older value had expired starts a new value. The new value does not keep the older
-/// value alive. An owner can store both values if other owners purged the older value first.
+/// A key's value may expire, and a later operation may create a new value. An owner that has not purged the expired
+/// value yet then stores both. The cutoff falls between the two, so the new value does not revive the expired one.
 #[must_use]
 pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
     let mut cutoff = versions.iter().map(|version| version.lineage.cutoff).max().unwrap_or_default();
@@ -49,7 +49,8 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
     born_since(versions, cutoff(versions, wall_ms))
 }
 
-/// When the value that consists of these sibling states expires, in Unix milliseconds. Zero means never.
+/// Returns the expiry time of a CRDT value, in Unix milliseconds: the latest expiry among its sibling `states`. Zero
+/// means never.
 pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     let latest = states.map(|state| state.expires_ms.wrapping_sub(1)).max();
     // An expiry of zero means "never". Subtracting one with wraparound made zero the maximum; adding one undoes that.

@@ -247,8 +247,8 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_CAUSAL | FORMAT_LINEAGE => body(format),
-            // An unknown format byte usually means a newer release. But if the remaining bytes decode in a known
-            // format, report the format byte as corrupt.
+            // An unknown format byte usually means that a newer release wrote the record. But if the rest of the record
+            // is valid in a known format, the format byte itself must be corrupt.
             _ if FORMATS.into_iter().any(|known| body(known).is_ok()) => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),

@@ -55,10 +55,11 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// How far ahead of its wall clock a node's hybrid clock follows the timestamps of other nodes, in milliseconds.
+/// A node's hybrid clock ignores a peer's timestamp that is more than this many milliseconds ahead of the node's wall
+/// clock.
 ///
-/// After wall clocks are set back, hybrid clocks stay ahead of them. One day covers a hardware clock that is set to
-/// local time, and a date that is off by one.
+/// The limit is generous, because hybrid clocks stay ahead after a fast wall clock is corrected. One day covers a
+/// hardware clock that was set to local time, or a date that was off by one.
 pub const AHEAD_MAX_MS: u64 = 24 * 3_600_000;
 
 /// The clock readings that a node sends to its peers with every frame.

@@ -29,8 +29,8 @@ pub struct Version {
 /// rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lineage {
-    /// When this CRDT state was created from an empty value. A merged state has the earliest such time. Zero if the
-    /// state comes from a release that could not delete CRDT values.
+    /// The time at which this CRDT state was created from an empty value. Merging two states keeps the earlier time.
+    /// Zero if the state was written by a release that could not delete CRDT values.
     pub born: Hlc,
     /// All CRDT states of the key that were created before this timestamp count as deleted.
     pub cutoff: Hlc,
@@ -40,8 +40,8 @@ impl Lineage {
     pub const NONE: Self = Self { born: Hlc::ZERO, cutoff: Hlc::ZERO };
 }
 
-/// A version's position in the last-write-wins order. The fields are compared in this order: `written`, `tombstone`,
-/// `node`, `digest`.
+/// The sort key by which last-write-wins orders versions. The fields are compared in this order: `written`,
+/// `tombstone`, `node`, `digest`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timestamp {
     pub written: Hlc,
@@ -83,9 +83,11 @@ impl Version {
     /// Builds the version that replaces the siblings `all` with the merged `value`. The new version takes the latest
     /// timestamp, epoch and expiry found among the siblings.
     ///
-    /// Owners merge independently and must get the same result in any merge order. So the dot's counter is a hash of
-    /// the other fields (part of the stored format), and equal dots imply equal versions. The dot has node 0 and
-    /// incarnation 0, which no real write uses. A sibling that already equals the result is returned with its own dot.
+    /// Each owner merges on its own, and all must produce the same version, including its dot. So the dot is synthetic:
+    /// its node and incarnation are 0, which no real write uses. Its counter is a hash of the version's other fields.
+    /// This hash is part of the stored format.
+    ///
+    /// If a sibling equals the result in everything but the dot, that sibling is returned instead.
     #[must_use]
     pub fn merged(all: &[Self], value: Bytes) -> Self {
         let written = all.iter().map(|version| version.written).max().unwrap_or_default();
@@ -100,7 +102,8 @@ impl Version {
         all.iter().filter(equals_merged).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
     }
 
-    /// The position of this version in the strict total order of all writes of its key.
+    /// Returns the sort key by which last-write-wins orders this version. It gives a strict total order of all writes
+    /// of a key.
     #[must_use]
     pub fn timestamp(&self) -> Timestamp {
         Timestamp { written: self.written, node: self.dot.node, tombstone: self.is_tombstone(), digest: self.digest }

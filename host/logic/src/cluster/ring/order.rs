@@ -57,8 +57,9 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// Gives each node its fair share of one position in the partitions' owner lists, such as the third owner. Later
-/// positions are already final. Only owners at earlier positions can be swapped in.
+/// The state for balancing one position of the partitions' owner lists. For example, each node should be the third
+/// owner of its fair share of the partitions. Positions are balanced from last to first, so an owner may only swap with
+/// an earlier owner in its list.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
@@ -83,17 +84,17 @@ impl<'a> Column<'a> {
         self.held[node as usize].len() as u64
     }
 
-    /// Gives each node its fair share (quota) of one position in the owner lists, such as the third owner. Nodes above
-    /// their quota hand the position to nodes below their quota, through the shortest chains of swaps.
+    /// Balances one position of the partitions' owner lists, so that each node is, say, the third owner of its fair
+    /// share of the partitions. Uses the shortest sequences of swaps within the lists.
     fn balance(&mut self) {
         for node in 0..self.layout.nodes.len() as u32 {
             while self.load(node) > self.quotas[node as usize] && self.augment(node) {}
         }
     }
 
-    /// The node `start` appears too often at one position of the partitions' owner lists, for example as third owner.
-    /// Passes one such appearance to a node that has too few, through a chain of swaps within owner lists. Returns
-    /// `false` if there is no such chain.
+    /// Relieves the node `start`, which holds one position (say, third owner) in too many partitions. Swaps owners
+    /// within the lists of one or more partitions. Afterwards `start` holds the position in one partition fewer, and a
+    /// node below its quota holds it in one more. Returns `false` if no such swaps exist.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -121,8 +122,9 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// Finds the owners of partition `p` that can swap into the list position being balanced, for example third owner.
-    /// Only owners earlier in the list qualify. The swap must keep every prefix of the list spread over zones.
+    /// Returns the owners of partition `p` that may swap places with the owner at index `self.position` of its owner
+    /// list. Only owners at lower indexes qualify. After the swap, the first N owners must still be spread over zones,
+    /// for every N.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];

@@ -23,10 +23,10 @@ pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftov
     previous.and_then(|previous| rebalance(layout, previous, leftovers)).unwrap_or_else(|| assign_fresh(layout))
 }
 
-/// Assigns all partitions from scratch.
+/// Assigns all partitions from scratch, greedily and one partition at a time.
 ///
-/// The greedy choice never gets stuck: enough unassigned partitions always remain to give each zone and node its fair
-/// share. To keep that true, a zone or node that needs all remaining partitions is chosen first.
+/// A zone or node is chosen first if it needs every remaining partition to reach its quota. So every quota is met at
+/// the end, without backtracking.
 fn assign_fresh(layout: &Layout) -> Vec<u32> {
     let spread = layout.spread(layout.width);
     let quotas = layout.quotas(layout.width, &vec![0; layout.nodes.len()], None);
@@ -222,8 +222,8 @@ impl<'a> Rebalance<'a> {
         open > needed
     }
 
-    /// Whether `node` can fill the entry `slot` of a partition's owner list without a reordering of the list. For every
-    /// N, the first N owners must stay spread over zones.
+    /// Whether a partition's owners still alternate between zones if `node` is put into the list entry `slot`. A
+    /// keyspace uses the first N owners of the list, so every prefix must be spread over zones.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -250,10 +250,10 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Fills the vacancies in the partitions' owner lists with nodes that own too few partitions.
+    /// Assigns an underloaded node to each vacant entry in the partitions' owner lists.
     ///
-    /// The first of two passes also balances the list positions. For example, it fills a vacant second place only with
-    /// a node that is second in too few lists.
+    /// Runs two passes. The first pass also balances positions: for example, a node may become a partition's second
+    /// owner only if it is the second owner of too few partitions. The second pass ignores positions.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -352,10 +352,10 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Moves more partitions along a chain of nodes (an augmenting path) that a search has already found. A new search
-    /// for each partition would be too slow when thousands of partitions move.
+    /// Reuses an augmenting path to move more partitions: each node on the path passes another partition to the next
+    /// node. A new path search for each partition would be too slow when thousands of partitions move.
     ///
-    /// Reusing the chain is still optimal, because these moves never make another chain cheaper in data transfers.
+    /// The path remains the cheapest one, because these moves never lower the number of data transfers on another path.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -381,15 +381,15 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether one more data transfer is needed if `node` takes over the entry `slot` of a partition's owner list.
+    /// Whether assigning the replica `slot` to `node` increases the number of data transfers. It doesn't if `node`
+    /// already has the data, or if the currently assigned node would need a transfer too.
     fn costs(&self, slot: u32, node: u32) -> bool {
         let giver = self.table[slot as usize];
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// One step of the search for the chain of partition moves with the fewest data transfers. Tries each node as the
-    /// new owner of one partition copy (`slot`). Queues the node for a later step if the move gives the cheapest chain
-    /// to that node so far.
+    /// Relaxes edges in the search for the cheapest augmenting path. Tries each node as the new owner of the partition
+    /// copy `slot`. If that gives a path to the node with fewer data transfers than before, queues the node.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -412,8 +412,8 @@ impl<'a> Rebalance<'a> {
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the chain of partition moves that ends at `node` already moves the partition of `slot`. A slot is one
-    /// entry of a partition's owner list. A chain may move each partition only once.
+    /// Whether the augmenting path to `node` already moves the partition that `slot` belongs to. A path may move each
+    /// partition only once. `slot` is an index into the concatenated owner lists of all partitions.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -430,7 +430,8 @@ impl<'a> Rebalance<'a> {
 struct Search {
     /// For each node, the cost of the cheapest known chain of partition moves to that node, in data transfers.
     cost: Vec<u32>,
-    /// For each node, the partition copy that the node would receive in the cheapest chain of moves found so far.
+    /// The back pointers of the shortest-path search. For each node, holds the partition copy that the node receives in
+    /// the last move of its cheapest known path.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,

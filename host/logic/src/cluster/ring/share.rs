@@ -1,4 +1,5 @@
-//! Computes how many partition copies (slots) each zone and node should own, by water-filling and rounding.
+//! Computes how many partition copies each zone and node should own. Shares are proportional to node weights, within
+//! the limits of each zone, and are then rounded to whole copies.
 
 use super::{CANDIDATES_MAX, Candidate, PARTITION_BITS_MAX, RING_WIDTH_MAX, RingError, WEIGHT_MAX};
 use crate::model::id::NodeId;
@@ -10,10 +11,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// A node's share of the partitions is a fixed-point number with this many fractional bits. Unlike floating point,
 /// fixed point gives the same result on every node.
 const SHARE_BITS: u32 = 32;
-/// The rounding error allowed in a fixed-point share of the partitions. A smaller fractional part is ignored.
+/// The rounding error tolerated in a node's or zone's fixed-point share of the partitions. A share this close to a
+/// whole number counts as that number.
 const SHARE_NOISE: u64 = 1 << 12;
-/// The ratio of partitions to node weight is a fixed-point number with this many fractional bits. The ratio needs high
-/// precision, because multiplying it by a weight magnifies its rounding error.
+/// The number of fractional bits in the fixed-point value "partitions per unit of node weight". This value needs high
+/// precision, because multiplying it by a node's weight magnifies the rounding error.
 const LEVEL_BITS: u32 = 48;
 
 /// The input of the ring computation: the nodes sorted by id, with their zones and weights.
@@ -32,7 +34,8 @@ pub(super) struct Layout {
     weights: Vec<u64>,
 }
 
-/// The minimum and maximum number of owners per zone, for one partition or a prefix of its owner list.
+/// Limits on how many of a partition's owners may be in each zone. The limits apply either to all owners or to the
+/// first N.
 #[derive(Debug)]
 pub(super) struct Spread {
     /// For each zone, the minimum number of a partition's owners in that zone. The minimum is 0 unless there are fewer
@@ -41,7 +44,7 @@ pub(super) struct Spread {
     /// For each zone, the maximum number of a partition's owners in that zone. The maximum is 1 unless there are fewer
     /// zones than owners.
     pub(super) high: Vec<u8>,
-    /// The number of a partition's owners that remain to be placed once every zone has its minimum number.
+    /// The number of owners per partition, minus the sum of the zones' minimum numbers of owners.
     pub(super) extra: usize,
 }
 
@@ -133,8 +136,8 @@ impl Layout {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
 
-    /// Returns the maximum number of partitions for each node in a valid ring. A node may exceed its fair share by 5 %,
-    /// or by rounding up if that allows more.
+    /// Returns the maximum number of partitions that each node may own in a valid ring. That is the larger of two
+    /// numbers: the node's fair share plus 5 %, and its fair share rounded up.
     pub(super) fn allowed(&self) -> impl Iterator<Item = u64> {
         self.shares(self.width).nodes.into_iter().map(|share| {
             let up = (share.saturating_sub(SHARE_NOISE) >> SHARE_BITS) + 1;
@@ -220,8 +223,8 @@ fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// Finds the lowest number of partitions per unit of node weight for which the predicate `enough` is true. Uses binary
-/// search. `cap` is the largest share of the partitions that a node can have.
+/// Returns the lowest `level` for which `enough(level)` is true, by binary search. A level is a number of partitions
+/// per unit of node weight. `cap` is the most partitions that one node can own, and bounds the search.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {
@@ -231,11 +234,13 @@ fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     low
 }
 
-/// Rounds the fractional shares of zones or nodes to whole partition copies that add up to `total` (largest remainder).
+/// Rounds the fractional shares of zones or nodes to whole numbers of partition copies that add up to `total`. Uses the
+/// largest remainder method.
 ///
-/// Each share is rounded down first. Zones or nodes that already own more than their rounded-down share get the
-/// remaining copies first. Next come those with the largest fraction. Copies that are still left go to any zone or node
-/// below its maximum.
+/// Each share is first rounded down. The leftover copies then go to zones or nodes in this order:
+/// - those that already own more than their rounded-down share, which avoids moving data
+/// - those with the largest remainder
+/// - any that are below their maximum
 fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
     let whole = |part: &Part| (part.share + SHARE_NOISE) >> SHARE_BITS;
     let fraction = |part: &Part| (part.share + SHARE_NOISE) & ((1 << SHARE_BITS) - 1);
@@ -274,8 +279,8 @@ pub(super) fn scatter(partition: usize, thing: u64) -> u64 {
 
 /// Returns the priority of a zone or node for receiving the next partition.
 ///
-/// `share` is the number of partitions that the zone or node should own, and `left` is the number still missing. The
-/// priority grows with `left / share`, and is zero if `left` is zero. The pseudo-random `noise` breaks near ties.
+/// The zone or node should own `share` partitions in total, and still needs `left` of them. The priority grows with
+/// `left / share`, and is zero if `left` is zero. The pseudo-random `noise` decides between nearly equal priorities.
 pub(super) fn urgency(left: u64, share: u64, noise: u64) -> u64 {
     if left == 0 { 0 } else { ((left << 16) + (noise & 0x1_FFFF)) / share.max(1) + 1 }
 }

@@ -126,8 +126,8 @@ proptest! {
     }
 }
 
-/// Asserts that the change from ring `old` to ring `new` moves at most 2 % more replicas than the best possible change.
-/// The best change must give each node as many replicas as `new` does.
+/// Asserts that the change from ring `old` to ring `new` moves at most 2 % more replicas than necessary. The minimum is
+/// taken over all rings that give each node as many replicas as `new` does.
 fn check_least(cluster: &Cluster, old: &Ring, new: &Ring) -> Result<(), TestCaseError> {
     let moved = moved(old, new, 3);
     let least = least::moves(&Layout::new(8, 3, &cluster.candidates()).unwrap(), old, new);

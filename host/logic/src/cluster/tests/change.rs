@@ -31,7 +31,7 @@ pub(super) fn begin(state: &mut State) {
     apply(state, &[entry]);
 }
 
-/// Reports every moving partition as fetched by its new owners, by applying `Hold` entries.
+/// Applies the `Hold` log entries with which the new owners report that they have fetched each moving partition.
 pub(super) fn hold_all(state: &mut State) {
     while let Some(change) = state.change.clone().filter(|change| !change.waits.is_empty()) {
         let (partition, gainers) = change.waits.first_key_value().unwrap();
@@ -156,8 +156,9 @@ fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     check_removed(&state);
 }
 
-/// A member that was declared dead may in fact still serve reads with the old ring. Together with one other member that
-/// uses the old ring, it could form a read quorum. So the ring change must not end yet.
+/// A member that was declared dead may in fact still serve reads with the old ring. It could form a read quorum with
+/// one live member that also uses the old ring. So the ring change must wait until that live member has switched to the
+/// new ring.
 #[test]
 fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
@@ -335,8 +336,9 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // The node reports to tombstone GC that its writes up to epoch 30 have ended, so other nodes may purge tombstones.
-    // From then on, the cluster refuses an older copy of the node's data directory, which may lack those tombstones.
+    // The node tells tombstone GC that all its writes up to epoch 30 have ended, so other nodes may purge tombstones.
+    // From then on, the node may not restart from an older backup of its data directory. The backup may lack the purged
+    // tombstones, and would bring deleted values back.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

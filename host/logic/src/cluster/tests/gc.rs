@@ -56,8 +56,9 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // Node 1 has promised timestamps above 300 only for epochs after 12. It may have assigned lower timestamps in
-    // epochs 11 and 12. So the GC watermark of epoch 10 must not rely on that promise.
+    // Node 1 reported that its writes after epoch 12 will have timestamps above 300. Its writes in epochs 11 and 12 may
+    // have lower timestamps. So the GC watermark for epoch 10 can't use 300 as a lower bound for the timestamps of
+    // later writes.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");
@@ -122,8 +123,9 @@ fn the_slowest_owner_decides_the_watermark_of_a_partition() {
     assert_eq!(state.watermark(P0), watermark(11, 200));
 }
 
-/// Builds a cluster that is moving data to a fourth member. Owners already refuse writes from epoch 10 and earlier, for
-/// tombstone GC. Returns the cluster, one moving partition, and that partition's old and new owners.
+/// Builds a cluster that is moving data to a fourth member. Tombstone GC has progressed so far that owners refuse
+/// writes from epoch 10 and earlier. Returns the cluster, one moving partition, and that partition's old and new
+/// owners.
 fn moving() -> (State, PartitionId, Vec<NodeId>) {
     let mut state = closed();
     must(&mut state, [open(4, 41)]);
@@ -195,8 +197,8 @@ fn drained_at(node: u64, epoch: u64, wall_ms: u64) -> Entry {
     Entry::DrainedAt { node: NodeId(node), incarnation: Incarnation(1), watermark: watermark(epoch, 0), wall_ms }
 }
 
-/// Makes all three members report that their writes from two epochs ago have ended. `walls_ms` holds the wall clock
-/// time that each member reports.
+/// Makes all three members report to tombstone GC that they have finished all writes up to the current epoch minus 2.
+/// `walls_ms` holds the wall clock time that each member reports.
 fn close(state: &mut State, walls_ms: [u64; 3]) -> Option<Horizon> {
     let epoch = state.epoch.0 - 2;
     must(state, (1..).zip(walls_ms).map(|(node, wall_ms)| drained_at(node, epoch, wall_ms)));
@@ -233,13 +235,13 @@ fn the_causal_horizon_is_two_closings_behind() {
         (state.epoch.0 - 2, close(&mut state, [0; 3]).unwrap().causal.0)
     };
     assert_eq!([1; 6].map(&mut next), [(19, 0), (20, 0), (21, 0), (22, 0), (23, 19), (24, 20)]);
-    // Skipping 100 epochs at once must not make GC's deletion limit for causal keyspaces jump ahead. A write that began
-    // in any of those epochs may still be in progress.
+    // Tombstone GC purges causal keyspaces only up to an older epoch. When the cluster advances by 100 epochs at once,
+    // that limit must not follow immediately: a write from any of those epochs may still be in progress.
     assert_eq!([100, 1, 1, 2].map(&mut next), [(124, 22), (125, 22), (126, 24), (128, 124)]);
 }
 
-/// Pins the on-disk encoding of the bounds up to which owners may purge (horizons). Later releases must still read that
-/// encoding.
+/// Pins the on-disk encoding of horizons, the limits up to which owners may purge deleted and expired records. Later
+/// releases must still read this encoding.
 #[test]
 fn horizons_keep_their_stored_form() {
     assert_eq!(postcard::to_allocvec(&drained_at(2, 10, 300)).unwrap(), [29, 2, 1, 10, 0, 172, 2]);

@@ -5,15 +5,16 @@ use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
-/// The number of logged digest changes after which a commit checkpoints one full page of digests. A page has at most 48
-/// KiB, so checkpoints cost about 24 bytes per change. A smaller page is written after fewer changes.
+/// One checkpoint is written for every `FLUSH_EVERY` logged digest changes. A checkpoint holds the digests of one
+/// keyspace in one partition, and takes at most 48 KiB. That averages about 24 bytes per change. Smaller checkpoints
+/// are written after fewer changes.
 pub const FLUSH_EVERY: usize = 2_048;
 
 /// Maximum number of digests for one keyspace in one partition. Each bucket has up to three digests: two for the latest
 /// two epochs, and one for all older epochs.
 const PAGE_DIGESTS_MAX: usize = 3 * BUCKETS as usize;
 
-/// The fixed overhead of writing a digest checkpoint, counted as this many extra digests.
+/// The fixed cost of writing one checkpoint of digests. It equals the cost of writing this many digests.
 const PAGE_COST: usize = 32;
 
 pub(super) type PageId = (PartitionId, KeyspaceId);
@@ -63,10 +64,11 @@ impl Page {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds the digests of the selected epochs to `into`. `age` selects the epochs relative to the epoch `current`.
+    /// Adds this page's digests for some epochs to `into`. `age` selects the current epoch (`current`), the previous
+    /// epoch, all older epochs, or all epochs.
     ///
-    /// Returns false if this page has digests of an epoch after `current`, unless `age` selects all epochs. The
-    /// selected digests may then be merged with older ones, because only the latest two epochs are kept separately.
+    /// Only the latest two epochs have separate digests. If the page has an epoch after `current`, the requested
+    /// digests may already be summed with older ones. The method then returns false, unless `age` selects all epochs.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -82,8 +84,9 @@ impl Page {
         true
     }
 
-    /// Returns this page's digests as (epoch, digests) pairs, in the order in which they are stored. The first pair has
-    /// epoch 0, and holds the sum of all old epochs. Each of the latest two epochs may follow as its own pair.
+    /// Returns the digests as (epoch, digests) pairs, in storage order. The first pair is labelled epoch 0, and holds
+    /// the summed digests of all epochs before the latest two. Up to two more pairs follow, one for each of the latest
+    /// two epochs.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
@@ -100,8 +103,8 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// The number of digest changes that must be logged before these digests are checkpointed. The number grows with
-    /// the size of the checkpoint, which bounds the checkpoint bytes written per change.
+    /// The number of digest changes that must be logged before these digests may be checkpointed. A larger checkpoint
+    /// needs more changes, so the average number of checkpoint bytes per change stays bounded.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)

@@ -1,5 +1,5 @@
-//! Stores the digests of one epoch in a sparse or a dense array. So a small keyspace needs little memory in each
-//! partition.
+//! Stores the bucket digests of one epoch. A sparse list replaces the full array while few buckets are in use, so a
+//! small keyspace needs little memory.
 
 use super::zeroed;
 use crate::model::id::BUCKETS;

@@ -1,4 +1,5 @@
-//! Keeps a node's digests in memory, persists them as pages and a delta log, and recovers them at startup.
+//! Keeps a node's anti-entropy digests in memory. Persists them as checkpoints plus a log of changes, and recovers them
+//! at startup.
 
 use super::page::{FLUSH_EVERY, Page, PageId};
 use super::{BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
@@ -11,8 +12,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The fixed overhead of one entry in the digest log, measured in digest changes. Charging this overhead makes small
-/// commits trigger enough checkpoints to keep the log bounded.
+/// Each entry of the digest log counts as this many extra digest changes when the next checkpoint is scheduled. Without
+/// this, many small commits would trigger too few checkpoints to keep the log bounded.
 const ENTRY_COST: usize = 3;
 
 /// Obsolete entries of the digest log are deleted only once at least this many have accumulated.
@@ -46,8 +47,8 @@ pub struct DigestTable {
     marked: bool,
     /// The sequence number of the next commit to the digest log. Numbering starts at 1.
     next: u64,
-    /// The budget for writing checkpoints. Each logged digest change adds to it, and each checkpoint subtracts its
-    /// cost.
+    /// The budget for writing checkpoints, which limits their rate. It grows with each digest change that is logged,
+    /// and shrinks with each checkpoint that is written.
     credit: usize,
     /// The entries of the digest log with a commit number below this value have been deleted.
     trimmed: u64,
@@ -166,8 +167,8 @@ impl DigestTable {
         Ok(())
     }
 
-    /// Sets the known keyspaces, each with its highest replication factor in any active ring. Anti-entropy ignores the
-    /// digests of unknown keyspaces, but those digests stay in the table.
+    /// Sets the known keyspaces and their replication factors. While a keyspace's factor changes, pass the larger one.
+    /// The digests of other keyspaces stay in the table, but anti-entropy ignores them.
     pub fn set_keyspaces(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.copies = keyspaces.into_iter().collect();
     }
@@ -207,8 +208,8 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // Each logged digest change earns credit for writing checkpoints. Cap the unused credit, or it would keep
-        // growing while there is nothing to checkpoint.
+        // `credit` is the budget for writing checkpoints, and grows with each logged digest change. Cap it, so that it
+        // does not accumulate while no checkpoint is needed.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
@@ -242,8 +243,9 @@ impl DigestTable {
         }
     }
 
-    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records newer
-    /// than `range.epoch`, because it keeps separate digests only for the latest two epochs.
+    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records from an
+    /// epoch after `range.epoch`. Only the latest two epochs have separate digests, so those of `range.epoch` may
+    /// already be summed with older ones.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();

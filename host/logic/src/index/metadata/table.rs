@@ -42,11 +42,11 @@ struct Single {
     written: Hlc,
     value_digest: u64,
     record_digest: u64,
-    /// The version's coordinator, that node's boot number (incarnation) and the version's epoch, packed with the bit
-    /// widths in [`ORIGIN_BITS`].
+    /// Three numbers packed into one word: the node id of the version's coordinator, that node's boot number
+    /// (incarnation), and the version's epoch. [`ORIGIN_BITS`] has their bit widths.
     origin: u64,
     expires_s: u32,
-    /// The size of the value in bytes, plus 2. The number 1 stands for a tombstone, and 0 is reserved.
+    /// Encodes the value's size: 1 means a tombstone, and any larger number is the size in bytes plus 2.
     size: NonZeroU32,
 }
 
@@ -216,8 +216,8 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts entries until at most `bytes` are in use, in roughly FIFO order. The newest entry is moved into the
-    /// evicted entry's position. So the eviction cursor (`hand`) skips that position.
+    /// Evicts entries in roughly FIFO order until at most `bytes` are in use. Removing an entry moves the newest entry
+    /// into the gap. The eviction cursor (`hand`) steps over that entry, so that it is not evicted next.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

@@ -36,10 +36,11 @@ use missing::MissedWrites;
 use serve::ServedRequest;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The subject of one anti-entropy comparison: a partition, and the other owner to compare it with.
+/// A partition, and the peer with which anti-entropy compares it.
 pub(crate) type Pair = (PartitionId, NodeId);
 
-/// Maximum number of retries of an on-demand anti-entropy comparison that hit its request limit or failed transiently.
+/// Maximum number of retries of an on-demand anti-entropy comparison. A comparison is retried after a transient
+/// failure, or if it used up its allowed number of requests before finishing.
 const RETRIES_MAX: u8 = 64;
 
 /// Anti-entropy statistics since this process started, for metrics and for the progress of `mks repair`.
@@ -78,33 +79,34 @@ struct Running {
     /// The partition move or tombstone GC task that needs this comparison. `None` for ordinary anti-entropy.
     purpose: Option<Purpose>,
     session: Session,
-    /// The number of versions that this node received from the other owner in the last batch, but failed to store.
+    /// The number of versions in the peer's last anti-entropy batch that this node received but failed to store.
     missed: usize,
     waits: WaitingFor,
     /// When the anti-entropy comparison times out if the disk or the other owner has not responded.
     deadline: MonoUs,
 }
 
-/// The work that is left in a partition's anti-entropy comparison. The records are grouped by the epoch in which they
-/// were written ([`Age`]), and each group is compared in its own session.
+/// The remaining work of one anti-entropy comparison. A comparison runs up to three sessions ([`Age`]): for the records
+/// written in older epochs, in the previous epoch and in the current epoch.
 #[derive(Debug, Default)]
 struct Remaining {
     ages: VecDeque<Age>,
     /// The retries left for an on-demand comparison; `None` for other comparisons.
     demanded: Option<u8>,
-    /// Whether this node failed to store a version that the other owner sent earlier in this comparison.
+    /// Whether this node failed to store any version that it received from the peer during this comparison.
     is_refused: bool,
 }
 
-/// The reason for a comparison that covers all of a partition's records in one anti-entropy session.
+/// Why a partition move or tombstone GC started an anti-entropy comparison. Such a comparison covers the records of all
+/// epochs in one session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
     Fetch,
-    /// A handover: this node sends its records of the partition to an owner. Only keyspaces with at least this
-    /// replication factor are included.
+    /// This node no longer owns the partition, and sends its records to a current owner. The number is the lowest
+    /// replication factor of the keyspaces to send.
     HandOver(u8),
-    /// Tombstone GC compares the partition in order to advance the partition's GC watermark to the given epoch.
+    /// Tombstone GC must compare the partition's owners before they may purge the tombstones up to the given epoch.
     Gc(Epoch),
 }
 
@@ -120,14 +122,15 @@ enum WaitingFor {
     Answer(SyncAsk),
 }
 
-/// A due time that never arrives. It marks an anti-entropy comparison that is already running.
+/// A sentinel for the scheduled time of an anti-entropy comparison. It means that the comparison is already running,
+/// and is never due.
 const IN_PROGRESS: MonoUs = MonoUs::MAX;
 
 /// The anti-entropy state of this node.
 #[derive(Debug, Default)]
 pub(crate) struct AntiEntropy {
-    /// The (partition, other owner) pairs to compare. Each value is the lowest replication factor at which this node
-    /// and the other owner share the partition.
+    /// The (partition, peer) pairs that anti-entropy compares. Each value is the lowest replication factor N for which
+    /// both this node and the peer are among the partition's first N owners.
     pairs: BTreeMap<Pair, u8>,
     due: BTreeSet<(MonoUs, Pair)>,
     demands: Demands,
@@ -155,8 +158,8 @@ impl Node {
         SyncStats { demanded, running, drifting, ..self.anti_entropy.stats }
     }
 
-    /// Records a client write to a partition. For the next `sync_quiet_ms`, periodic comparisons of the partition skip
-    /// the records of the current epoch.
+    /// Notes that a client wrote to a partition. For the next `sync_quiet_ms`, periodic anti-entropy skips the
+    /// partition's records that were written in the current epoch.
     pub(crate) fn sync_note_write(&mut self, now: MonoUs, partition: PartitionId) {
         self.anti_entropy.last_write.insert(partition, now);
     }
@@ -308,8 +311,8 @@ impl Node {
         true
     }
 
-    /// Whether another comparison for a move or tombstone GC may start. If more than one session is allowed, one stays
-    /// reserved for ordinary anti-entropy.
+    /// Whether a partition move or tombstone GC may start another anti-entropy comparison. They must leave one of the
+    /// `sync_sessions_max` sessions free for ordinary anti-entropy, unless that limit is 1.
     pub(crate) fn sync_has_capacity(&self) -> bool {
         let (running, max) = (&self.anti_entropy.running, self.limits.sync_sessions_max);
         let with_purpose = running.values().filter(|running| running.purpose.is_some()).count();
@@ -414,8 +417,8 @@ impl Node {
         }
     }
 
-    /// Submits received records to the writer thread. Returns the number of write jobs, and the number of versions
-    /// skipped because this node may not store them.
+    /// Passes the records that anti-entropy received to the writer thread. Returns the number of writes submitted, and
+    /// the number of versions skipped because this node is not allowed to store them.
     fn sync_merge(
         &mut self,
         step: &mut Step<'_>,
@@ -432,8 +435,8 @@ impl Node {
                 left_out += record.versions().len();
                 continue;
             };
-            // Repeated repairs of one record reveal a nondeterministic resolver. Track them only for resolver plugins,
-            // because the built-in resolvers are tested with each release.
+            // If anti-entropy keeps repairing the same record, the conflict resolver may be nondeterministic. Count
+            // such repairs only for resolver plugins, because the built-in resolvers are tested with each release.
             if policy.role.resolves_on_write() && self.state.plugins.contains_key(&policy.resolver) {
                 let period_us = self.limits.sync_period_ms * 1_000;
                 self.anti_entropy.disputes.note(step.now.mono_us, period_us, &key, &record);
@@ -492,7 +495,8 @@ impl Node {
         }
         running.remaining.is_refused |= !running.session.stored_all();
         let is_whole = running.remaining.demanded.is_some() && running.remaining.ages.is_empty();
-        // Report the comparison to scrub only if the disk stored all received versions. Otherwise scrub must repeat it.
+        // Scrub relies on this comparison to repair damaged records. Report success to scrub only if all received
+        // versions were stored. Otherwise scrub must request another comparison.
         if matches!(end, End::Clean | End::Repaired) && is_whole && !running.remaining.is_refused {
             let (partition, owner) = running.pair;
             self.scrub_compared(step, partition, owner);
@@ -517,8 +521,8 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // A timed-out comparison takes longer than a refused one. So cut the remaining retries to a quarter, to
-            // limit the total time spent on retries.
+            // An attempt that times out takes much longer than one that the peer refuses. So divide the number of
+            // remaining retries by four, to limit the total time.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
@@ -551,11 +555,12 @@ impl Node {
         }
     }
 
-    /// Hashes the resolvers of all keyspaces with a replication factor of at least `copies_min`. If this node lacks a
-    /// resolver plugin, the node id is hashed too, so that the result differs from every other node's hash.
+    /// Computes the hash with which two owners check that they use the same conflict resolvers. It covers all keyspaces
+    /// with a replication factor of at least `copies_min`. If this node lacks a resolver plugin, it also hashes its own
+    /// id, so that the check fails with every peer.
     ///
-    /// The hash includes keyspaces that have no records in the partition, which avoids counting records per keyspace.
-    /// Both owners hash the same keyspaces, because they compare only while they are in the same epoch.
+    /// Keyspaces without records in the partition are hashed too, which avoids counting records per keyspace. Both
+    /// owners know the same keyspaces, because anti-entropy runs only between nodes in the same epoch.
     fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
@@ -566,16 +571,16 @@ impl Node {
         })
     }
 
-    /// Returns the lowest replication factor at which both this node and `peer` own the partition. Returns `None`
-    /// unless both nodes are owners.
+    /// Returns the lowest replication factor N for which both this node and `peer` are among the partition's first N
+    /// owners. Returns `None` if either node is not an owner.
     fn copies_shared_with(&self, partition: PartitionId, peer: NodeId) -> Option<u8> {
         let copies = |node| self.state.copies_at(node, partition);
         Some(copies(self.me)?.max(copies(peer)?))
     }
 }
 
-/// Whether this node is missing a plugin that the keyspace needs to resolve conflicts on write. CRDT plugins and
-/// resolvers that merge on read don't count, because they never change a stored record by themselves.
+/// Whether the keyspace resolves conflicts on write with a plugin that this node does not have. A missing CRDT plugin
+/// or merge-on-read plugin gives `false`, because those plugins never change a stored record by themselves.
 fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)

@@ -56,14 +56,14 @@ struct Outgoing {
     /// The progress of the handover: for each replication factor, the owners that have received all of this node's
     /// records.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
-    /// The last disk job that must finish before the handover starts. Jobs up to this id may contain writes that this
-    /// node accepted while it was an owner.
+    /// The handover starts only after all disk operations up to this id have finished. They may include writes that
+    /// this node accepted while it was still an owner.
     barrier: JobId,
     /// After the handover to the new owners, this node keeps the partition's records on disk until this time.
     kept_until: Option<MonoUs>,
     /// The keyspaces whose records this node deletes from the partition; `None`: all keyspaces.
     only: Option<KeyspaceFilter>,
-    /// The last disk job that was submitted before this node started to delete the partition's records.
+    /// The id of the last disk operation submitted before this node started to delete the partition's records.
     drop_barrier: JobId,
 }
 
@@ -74,7 +74,7 @@ impl Outgoing {
     }
 }
 
-/// The state of the survey: the disk job that lists the partitions in which this node stores records.
+/// The progress of the survey, a disk operation that lists the partitions in which this node stores records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Survey {
     Due(MonoUs),
@@ -82,7 +82,7 @@ enum Survey {
     Known,
 }
 
-/// Why the code that moves partitions has submitted a disk job.
+/// The purpose of a disk operation that this node started for a partition move.
 #[derive(Clone, Copy, Debug)]
 enum JobPurpose {
     Survey,
@@ -107,15 +107,15 @@ pub(crate) struct Moves {
     /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop in the cluster's
     /// Raft log.
     unreported_drop: Option<Epoch>,
-    /// The cluster epoch that this node was in at its latest flush to disk. The node reports reaching an epoch only
-    /// after such a flush, so that a power cut can't undo the report.
+    /// The cluster epoch at this node's latest flush to disk. The node tells the cluster that it has reached an epoch
+    /// only after a flush. Otherwise it could restart in an earlier epoch after a power cut.
     durable: Epoch,
     flushing: bool,
-    /// The id of the newest disk job at the moment when a ring change last began or ended. Once this job is done, all
-    /// writes accepted before that moment are done.
+    /// The id of the last disk operation submitted before a ring change most recently began or ended. Once that
+    /// operation has finished, so have all writes that this node accepted earlier.
     change_barrier: JobId,
-    /// The partitions that this node owns in the current or next ring. Each value is the lowest replication factor at
-    /// which this node owns the partition.
+    /// The partitions that this node owns in the current or next ring. Each value is the lowest replication factor N
+    /// for which this node is among the partition's first N owners.
     owned: BTreeMap<PartitionId, u8>,
     /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
@@ -124,8 +124,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The id of the newest disk job at the moment when this node last lost a partition. The search for records to hand
-    /// over waits for this job, and so sees all earlier writes.
+    /// The id of the last disk operation submitted before this node most recently stopped owning a partition. The
+    /// search for records to hand over starts after that operation has finished, so the search sees all earlier writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next Raft proposal about partition moves or dropped keyspaces.
@@ -202,9 +202,9 @@ impl Node {
         self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
 
-    /// Returns the old owners to fetch a partition from, grouped by replication factor. Each group also states how many
-    /// of its owners this node must fetch from. That count is based on N - W + 1, because any N - W + 1 owners overlap
-    /// every write quorum. So the fetch misses no write.
+    /// Returns the old owners from which this node can fetch a partition, with one list for each replication factor N.
+    /// Each list comes with the number of owners to fetch from, normally N - W + 1. Any N - W + 1 owners overlap every
+    /// write quorum, so together they have every acknowledged write.
     fn moves_sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
@@ -225,8 +225,9 @@ impl Node {
         least.into_iter().map(group).collect()
     }
 
-    /// Returns the targets of a handover: the partition's owners at replication factor `copies`. Also returns how many
-    /// of them must receive the records before this node may delete its copy.
+    /// Returns the nodes to which this node must hand over a partition: its owners in the keyspaces with replication
+    /// factor `copies`. Also returns how many of these nodes must receive the records before this node may delete its
+    /// own copy.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -281,9 +282,9 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// If a keyspace's replication factor has changed, restarts all handovers and the search for records to hand over.
-    /// Deletions of handed-over partitions keep running, because [`KeyspaceFilter`] limits them to the keyspaces that
-    /// were handed over.
+    /// If a keyspace's replication factor has changed, discards all handovers and searches the disk again for records
+    /// to hand over. A running deletion of a partition continues. That is safe, because its [`KeyspaceFilter`] covers
+    /// only keyspaces that were already handed over.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -313,8 +314,8 @@ impl Node {
         survey.into_iter().chain(ask).chain(next).chain(moves.kept.wake()).chain(moves.sweep.wake()).min()
     }
 
-    /// Runs the tasks of partition moves that are due. The tasks list the stored partitions, report progress to the
-    /// cluster, and fetch, hand over and drop partitions.
+    /// Runs all due work for partition moves. This node lists the partitions on its disk, reports its progress to the
+    /// cluster and fetches gained partitions. It also hands over and deletes the partitions that it no longer owns.
     pub(crate) fn moves_tick(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.state.members.contains_key(&self.me) || self.state.ring.is_none() {
@@ -355,8 +356,9 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// Returns the cluster epoch, if any, that this node must make durable by flushing its store. The node may
-    /// acknowledge the end of a ring change, or a keyspace drop, only after that flush.
+    /// Returns the epoch, if any, for which this node must flush its store. A flush ensures that the node never
+    /// restarts in an earlier epoch. The node must flush before it acknowledges the end of a ring change or a keyspace
+    /// drop.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -399,7 +401,8 @@ impl Node {
         (leaves && !has_hints).then_some(Entry::Left { node: me })
     }
 
-    /// Compares an incoming partition with the next old owner. After enough comparisons, flushes the fetched records.
+    /// Fetches a partition that this node gains, by running anti-entropy with the next of its old owners. Once enough
+    /// old owners are covered, flushes the fetched records to disk.
     fn fetch(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let Some(one) = self.moves.ins.get(&partition).filter(|_| !self.moves.is_dropping(partition, 0)) else {
@@ -490,7 +493,8 @@ impl Node {
         }
     }
 
-    /// Handles the end of a move's comparison. `end` is `None` after a timeout, a lost connection or an epoch change.
+    /// Handles the end of an anti-entropy comparison that transferred the records of a moving partition. `end` is
+    /// `None` after a timeout, a lost connection or an epoch change.
     pub(crate) fn move_compared(
         &mut self,
         step: &Step<'_>,
@@ -516,9 +520,9 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // `node` has received all keyspaces with replication factor `copies` or higher, so record the
-                    // handover for each of these factors. A node that owns a partition at one factor also owns it at
-                    // all higher factors.
+                    // `node` has received the records of all keyspaces with a replication factor of at least `copies`.
+                    // Mark the handover to `node` as done for all these factors. `node` owns the partition in all those
+                    // keyspaces, because a higher factor only adds owners.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
@@ -542,7 +546,7 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of a move's disk job.
+    /// Handles the result of a disk operation for a partition move.
     pub(crate) fn moves_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: MoveOutcome) {
         let Some(purpose) = self.moves.jobs.remove(&job) else { return };
         let now = step.now.mono_us;

@@ -30,9 +30,9 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Searches for replica reassignments that together make the new ring move less data (a negative cycle in min-cost
-/// flow). They keep each node's number of replicas, and the spread over zones. Each returned step is (partition, node,
-/// `true` to add the node as an owner or `false` to remove it).
+/// Searches for a negative cycle in the min-cost flow graph: a set of owner changes that reduces the data to move. The
+/// changes preserve each node's number of replicas, and keep the replicas spread over zones. Each change is (partition,
+/// node, flag). The flag is `true` to add the node as an owner, and `false` to remove it.
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);

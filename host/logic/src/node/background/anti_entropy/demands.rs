@@ -31,8 +31,8 @@ impl Demands {
         self.0.retain(|demand| stays(&demand.pair));
     }
 
-    /// The queue index and earliest start time of each queued anti-entropy comparison that the predicate `ready`
-    /// accepts.
+    /// Lists the queued anti-entropy comparisons for which `ready` returns true. Each item is a comparison's index in
+    /// the queue and its earliest start time.
     pub(super) fn ready(&self, ready: impl Fn(&Pair) -> bool) -> impl Iterator<Item = (usize, MonoUs)> {
         let all = self.0.iter().enumerate().filter(move |(_, demand)| ready(&demand.pair));
         all.map(|(index, demand)| (index, demand.not_before))
@@ -56,11 +56,11 @@ impl Demands {
 }
 
 impl Node {
-    /// Whether a queued anti-entropy comparison may start. Always true if the other owner is unreachable, so that the
-    /// comparison fails instead of waiting.
+    /// Whether a queued anti-entropy comparison of a partition with a peer may start.
     ///
-    /// Otherwise false while the partition's tombstone purge is pending, or while the partition is already being
-    /// compared with that owner. Both waits are short.
+    /// The comparison waits for a pending tombstone purge of the partition. It also waits for a running comparison of
+    /// the same partition with the same peer. Both waits are short. If the peer is unreachable, the comparison starts
+    /// at once, so that it fails instead of staying queued.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

@@ -14,14 +14,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of keys for which this node counts repeated anti-entropy repairs.
 const KEYS_MAX: u64 = 512;
-/// A record counts as disputed between its owners once anti-entropy has received the record this many times. A few
-/// repeats are normal: an owner that has just joined, or lost its disk, gets the same record from several owners.
+/// Once anti-entropy has received the same record this many times, the owners are assumed to disagree on it
+/// permanently. A few repeats are normal: an owner that has just joined, or lost its disk, gets the same record from
+/// several owners.
 const TIMES_MIN: u32 = 5;
-/// This node counts how many times anti-entropy receives the same record. The count is discarded after this many
-/// anti-entropy periods without a repeat.
+/// This node forgets how often anti-entropy has received a record if the record does not arrive again within this many
+/// anti-entropy periods.
 const PERIODS: u64 = 4;
 
-/// A record as another owner sent it.
+/// A record that anti-entropy received from a peer, and how often it has arrived unchanged.
 #[derive(Debug)]
 struct Received {
     key: Key,

@@ -1,6 +1,7 @@
-//! Aborts or resumes comparisons when a stream to or from another owner breaks.
+//! Aborts or resumes anti-entropy comparisons when a connection to or from a peer breaks.
 //!
-//! A request travels on this node's stream and the response on the other owner's, so either may break alone.
+//! Each node sends on its own outgoing stream. So a request and its response use different streams, and one stream may
+//! break while the other works.
 
 use super::{Running, WaitingFor};
 use crate::model::id::NodeId;

@@ -11,10 +11,11 @@ use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The (partition, other owner) pairs with missed writes, and when anti-entropy compares each pair next.
+/// The (partition, peer) pairs in which one owner missed writes, each with the time of its next anti-entropy
+/// comparison.
 ///
-/// One node that is down may cause thousands of pairs, and the event loop needs the earliest at every step. So `due`
-/// sorts them by time for each owner.
+/// One node that is down may cause thousands of pairs, and the event loop looks up the earliest time in every
+/// iteration. So `due` keeps each peer's partitions sorted by time.
 #[derive(Debug, Default)]
 pub(super) struct MissedWrites {
     at: BTreeMap<Pair, MonoUs>,

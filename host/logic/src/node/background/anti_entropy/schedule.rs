@@ -32,7 +32,8 @@ impl Node {
         running.chain(self.next_comparisons().into_iter().flatten())
     }
 
-    /// The tasks that start comparisons. `None` if the limit on running comparisons (`sync_sessions_max`) is reached.
+    /// Returns the scheduled tasks that each start an anti-entropy comparison. Returns `None` if `sync_sessions_max`
+    /// comparisons are already running.
     fn next_comparisons(&self) -> Option<impl Iterator<Item = Due<Task>>> {
         let sync = &self.anti_entropy;
         if sync.running.len() >= self.limits.sync_sessions_max {

@@ -12,21 +12,21 @@ use crate::protocol::job::{Job, MoveJob, MoveOutcome, MoveWork};
 use crate::protocol::message::{Message, Tag, WriteOutcome};
 use alloc::vec::Vec;
 
-/// A request of another owner that waits for this node's disk.
+/// An anti-entropy request from a peer. This node responds once its disk operations for the request are done.
 #[derive(Debug)]
 pub(super) struct ServedRequest {
     peer: NodeId,
     /// The id that the requesting owner gave its request. The response repeats it.
     tag: Tag,
     root: u128,
-    /// The number of versions from the peer's request that are still being written to disk. This node reads the data
-    /// for its response only after these writes.
+    /// The number of unfinished disk writes for the versions that the peer sent with its request. This node waits for
+    /// these writes before it reads the records for its response.
     left: usize,
     then: Option<Work>,
     /// Whether the peer sent this anti-entropy request for a partition move. If so, this node flushes its store before
     /// it responds.
     is_move: bool,
-    /// The number of received versions that this node did not store.
+    /// The number of versions that the peer sent and this node refused or failed to store.
     refused: u32,
     /// The response, held back until the flush completes.
     answer: Option<SyncAnswer>,

@@ -12,7 +12,8 @@ use crate::protocol::request::Request;
 use crate::testing::{FakeResolver, LWW, PARTITION_BITS, formed, key, owners};
 use alloc::sync::Arc;
 
-/// Counts the jobs, comparisons and served requests on all nodes. An idle cluster must have none.
+/// Counts the pending disk operations, running anti-entropy comparisons and unanswered peer requests on all nodes. An
+/// idle cluster must have none.
 fn left_over(cluster: &TestCluster) -> usize {
     let of = |node: &Node| node.jobs.len() + node.anti_entropy.running.len() + node.anti_entropy.served.len();
     cluster.nodes.values().map(|(node, _)| of(node)).sum()

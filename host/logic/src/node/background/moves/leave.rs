@@ -48,8 +48,8 @@ impl Kept {
         if self.outs.is_empty() {
             (self.until, self.check_at) = (until, now);
         }
-        // Keep an existing deletion time. Otherwise a failed deletion would make the partition wait the full delay
-        // again.
+        // If the partition's deletion is already scheduled, keep that time. Otherwise the retry of a failed deletion
+        // would wait for another full retention period.
         self.until = self.until.min(*out.kept_until.get_or_insert(until));
         out.progress.phase = Phase::Kept;
         self.outs.insert(partition, out);
@@ -81,8 +81,8 @@ impl Moves {
         self.survey == Survey::Known && self.outs.values().all(given) && self.jobs.is_empty()
     }
 
-    /// Whether this node is deleting the partition's records of the keyspaces with replication factor `copies`. No
-    /// other work may access those records during the deletion.
+    /// Whether this node is deleting `partition` from the keyspaces whose replication factor is `copies`. No other work
+    /// may access those records during the deletion.
     pub(crate) fn is_dropping(&self, partition: PartitionId, copies: u8) -> bool {
         let drops = |out: &&Outgoing| out.progress.phase == Phase::Dropping;
         self.outs
@@ -93,8 +93,9 @@ impl Moves {
 }
 
 impl Node {
-    /// Returns the partition's next unfinished handover: a replication factor, and the owners that still lack this
-    /// node's records. Lower replication factors come first.
+    /// Returns the next step in handing over a partition. Keyspaces are handed over in groups of equal replication
+    /// factor, lowest factor first. The result holds the factor of the first unfinished group, and the owners that
+    /// still lack this node's records of that group.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -135,16 +136,16 @@ impl Node {
         }
     }
 
-    /// Deletes the first handed-over partition whose retention period has ended, unless another deletion is running.
-    /// Storage engines rewrite the data around deleted keys. Deleting partitions one by one in key order spreads that
-    /// work and rewrites nothing twice.
+    /// Deletes the first handed-over partition whose retention period has ended, unless another deletion is running. A
+    /// deletion makes the storage engine rewrite neighbouring data. Deleting one partition at a time, in key order,
+    /// spreads that load and avoids rewriting the same data twice.
     ///
-    /// A leaving node deletes nothing, because its data directory can never join a cluster again.
+    /// A leaving node skips all deletions, because no cluster will use its data directory again.
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
-        // Delete nothing until this node has listed the partitions on its disk. A partition that was handed over
-        // earlier may now have more keyspaces to hand over.
+        // Delete nothing until this node has listed the partitions on its disk. The listing may reveal that a partition
+        // still has records of other keyspaces that must be handed over first.
         let is_known = self.moves.survey == Survey::Known;
         let is_busy = self.moves.outs.values().any(|one| one.progress.phase == Phase::Dropping);
         if !is_known || is_busy || self.is_departing() {
@@ -154,7 +155,8 @@ impl Node {
             |(partition, one): (&PartitionId, &Outgoing)| (one.progress.phase == Phase::Due).then_some(*partition);
         while let Some(partition) = self.moves.outs.iter().find_map(due) {
             if self.moves_pending_targets(partition).is_some() {
-                // The partition's owners have changed since the handover.
+                // The partition's owners have changed since the handover. Too few of the current owners have this
+                // node's records, so don't delete the records yet.
                 self.moves_postpone(now, partition, Way::Out, None);
                 continue;
             }
@@ -196,14 +198,13 @@ impl Node {
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // List the partitions on disk again, for one of two reasons. A running listing may still include the
-            // partition that was just deleted. Or this node may have lost ownership of more keyspaces during the
-            // deletion.
+            // Restart the search for partitions to hand over. A running search may still report the partition that was
+            // just deleted. Also, during the deletion this node may have stopped being an owner in further keyspaces.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // List the partitions on disk again. Partitions are found through their digests, so an earlier listing may
-            // have missed records whose digests were wrong.
+            // Schedule another search for partitions to hand over. The search reads the anti-entropy digests instead of
+            // the records. So the last search may have missed a partition whose digests were wrong.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);
