@@ -163,7 +163,7 @@ impl Node {
         self.start_logging_to(log.into());
     }
 
-    /// Like [`Node::start_request`], but the node logs to `stderr`.
+    /// Like [`Node::start`], but the node logs to `stderr`.
     pub fn start_logging_to(&mut self, stderr: Stdio) {
         assert!(!self.running(), "node {} is already running", self.id);
         let binary = self.binary.clone().unwrap_or_else(mks_binary);

@@ -51,7 +51,7 @@ pub enum Role {
     /// A resolver that decides by version metadata alone. Each owner calls it as soon as a write causes a conflict.
     #[default]
     Resolver,
-    /// A data type plugin (CRDT), called through [`DataTypes`]. Owners keep concurrent states as siblings until a
+    /// A data type plugin (CRDT), called through `DataTypes`. Owners keep concurrent states as siblings until a
     /// client's next operation merges them.
     DataType,
     /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings

@@ -105,7 +105,7 @@ impl core::ops::AddAssign for MergeStats {
 ///
 /// [`WriteOutcome::Stored`] means that the batch is committed at the strongest durability that any accepted job
 /// requires. If the store fails, the jobs are refused and nothing is written, except possibly after
-/// [`StoreError::Fatal`].
+/// `StoreError::Fatal`.
 pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, MergeStats) {
     let (outcomes, stats, _) = merge_writes_shadowed(ports, jobs, &Shadows::new());
     (outcomes, stats)

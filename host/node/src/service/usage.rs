@@ -79,7 +79,7 @@ impl Sampler {
     }
 
     /// Returns the cached estimate of keyspace sizes without waiting. Refreshes a stale estimate in the background, at
-    /// most once per [`SCRAPE_PERIOD`].
+    /// most once per `SCRAPE_PERIOD`.
     pub fn latest(self: &Arc<Self>, source: Source) -> Option<Arc<Sample>> {
         let cached = self.latest.load_full();
         if !cached.as_ref().is_some_and(|cached| cached.is_current(&source))
