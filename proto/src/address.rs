@@ -78,8 +78,8 @@ pub fn parse(text: &str) -> Result<Address, String> {
     }
 }
 
-/// Parses an IPv6 address without brackets, which may end in `:port`. Fails if the text is ambiguous: the number after
-/// the last colon could be either a port or a part of the address.
+/// Parses an IPv6 address without brackets, with an optional `:port`. Fails if the text is valid both as a plain
+/// address and as an address with a port, such as `::1:80`.
 fn bare_ipv6(text: &str) -> Result<Address, String> {
     let whole = text.parse::<Ipv6Addr>().ok();
     let before =

@@ -106,7 +106,8 @@ impl TestCluster {
         self.events.push(Reverse((at, self.scheduled, event)));
     }
 
-    /// Runs `call` on a node's gossip state. Then schedules the node's next timer tick and the datagrams that it sent.
+    /// Runs `call` on a node's gossip state. Then schedules the node's next timer tick, and the delivery of the
+    /// datagrams that `call` produced.
     fn with(&mut self, id: NodeId, call: impl FnOnce(&mut Membership, Now, &mut Vec<(NodeId, Bytes)>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let mut out = Vec::new();

@@ -66,7 +66,7 @@ impl World {
         }
     }
 
-    /// Updates the rights that a node enforces from its latest cluster state.
+    /// Copies the access permissions from a node's latest cluster state into the set that the node enforces.
     pub(crate) fn update_rights(&mut self, id: NodeId) {
         let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);

@@ -43,7 +43,8 @@ pub struct PendingRequest {
     pub sent_mono_us: u64,
     /// The positions of this request in the recorded operation history, one for each key of the request.
     pub events: Vec<usize>,
-    /// Whether the receiving node can deduplicate a retry of this request, according to that node's cluster state.
+    /// Whether the node that the client contacted can deduplicate a retry of this request. For a plain put or delete,
+    /// that node must own the key in its own view of the ring.
     pub coordinates: bool,
     /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
@@ -176,8 +177,9 @@ impl Clients {
         let Generated { operation, context, observed } =
             endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // Runs that test the late delivery of hints need a coordinator with outdated cluster metadata for deletes. Node
-        // 1 receives metadata later than the other nodes, so send deletes there.
+        // One test scenario checks that delayed hints do not resurrect deleted keys. In that scenario, send every
+        // delete to node 1. That node receives cluster metadata late, and the scenario needs such an outdated
+        // coordinator.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -248,8 +250,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
-    /// The simulator sends its own requests to verify the cluster. Returns the values and the causal context that those
-    /// requests last saw for the key with index `at`.
+    /// Returns the values and the causal context of one key, as last seen by the simulator's own verification requests.
+    /// `at` is an index into the simulation's list of keys.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -412,12 +414,13 @@ pub fn number(value: &[u8]) -> u64 {
     value.try_into().map(u64::from_be_bytes).unwrap_or_default()
 }
 
-/// Decodes a value that was merged from several test values, each a 64-bit number.
+/// Splits a concatenation of 8-byte test values into 64-bit numbers.
 pub fn numbers(value: &[u8]) -> impl Iterator<Item = u64> + '_ {
     value.chunks(8).map(number)
 }
 
-/// The number that a CRDT operation adds to a counter or set, or `None` if the operation removes an element.
+/// Decodes the operand of a CRDT operation: a counter's increment, or the element to add to a set. Returns `None` if
+/// the operation removes an element.
 fn added(operation: &[u8]) -> Option<u64> {
     match operation.split_first() {
         Some((b'-', rest)) if rest.len() == 8 => None,
@@ -426,7 +429,7 @@ fn added(operation: &[u8]) -> Option<u64> {
     }
 }
 
-/// Splits a request into its action on each key.
+/// Lists the keys of a request, each with the read or write that the request performs on that key.
 #[must_use]
 pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
     match &request.operation {

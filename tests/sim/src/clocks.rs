@@ -58,8 +58,9 @@ impl World {
         Clocks { wall_ms: if blind { own } else { clocks.wall_ms }, ..clocks }
     }
 
-    /// Sets the wall clocks of one or more machines ahead, starting with the machine `first`. The clocks are corrected
-    /// `lasts` microseconds later. In half of the cases, all nodes restart at the time of the correction.
+    /// Sets the wall clocks of one or more machines ahead. The machines have consecutive ids, beginning at `first`.
+    /// After about `lasts` microseconds, the simulator corrects the clocks. With a chance of 50 %, it also restarts all
+    /// nodes at that time.
     pub(crate) fn set_ahead(&mut self, first: NodeId, lasts: u64, number: u64) {
         let machines = self.sim.plan.machines();
         let count = [1, 1, machines / 2 + 1, machines][number as usize % 4];

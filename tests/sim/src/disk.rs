@@ -145,7 +145,8 @@ impl Disk {
         state.flipped.as_ref().is_some_and(|(key, _)| state.rows[Table::Records as usize].contains_key(key))
     }
 
-    /// Whether no record is corrupt, and anti-entropy has compared all restored records with the other owners.
+    /// Whether this simulated disk is free of corruption. A corrupt record that was restored from other replicas counts
+    /// as intact only after anti-entropy has compared it with their copies.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         !self.is_flipped() && scrub::unsure(self).is_ok_and(|unsure| unsure.is_empty())

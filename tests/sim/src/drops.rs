@@ -16,10 +16,11 @@ use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 
-/// Share of runs with a temporary keyspace.
+/// The percentage of simulation runs that repeatedly create and drop an extra keyspace.
 const DROPS_PERCENT: u64 = 12;
 pub(crate) const NAME: &str = "trial";
-/// The first request number (ticket) for writes to the temporary keyspace. The main workload uses lower numbers.
+/// The first request id for writes to the keyspace that the simulator repeatedly creates and drops. The main workload
+/// uses lower ids.
 const TICKETS: u64 = 1 << 62;
 /// The number of keys in the temporary keyspace.
 const KEYS: u64 = 12;
@@ -56,9 +57,9 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // Resolve the keyspace name as the receiving node would. If the node does not know the name, use the id of
-            // the newest temporary keyspace, which may have been dropped. This simulates a write that was in flight
-            // during the drop.
+            // The simulator repeatedly creates and drops this keyspace, and it gets a new id each time. Look up the id
+            // in the receiving node's cluster state. If that node does not know the keyspace, use the most recent id.
+            // This simulates a write that was in flight during a drop.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());

@@ -68,7 +68,7 @@ impl Plan {
     }
 }
 
-/// Turns some operations on a data type into deletes.
+/// Replaces a generated CRDT update with a delete of its key, with a chance of 25 %, if the run enables such deletes.
 pub(crate) fn delete_instead(generated: Generated, plan: &Plan, rng: &mut Rng) -> Generated {
     match generated.operation {
         Operation::Apply { key, .. } if plan.deletes_types && rng.chance(25) => {
@@ -78,7 +78,8 @@ pub(crate) fn delete_instead(generated: Generated, plan: &Plan, rng: &mut Rng) -
     }
 }
 
-/// Gives most writes of values an expiry time. All other writes never expire.
+/// Returns `request` with a random expiry time, for 80 % of puts and CRDT updates. Marks the other 20 % as never
+/// expiring. Changes nothing if the simulation run does not use TTLs.
 pub(crate) fn with_lifetime(request: Request, sim: &SimState, rng: &mut Rng) -> Request {
     let has_value = matches!(request.operation, Operation::Put { .. } | Operation::Apply { .. });
     if sim.plan.ttl_ms == 0 || !has_value {
@@ -107,7 +108,7 @@ impl ClockErrors {
 /// so the value expires at a different time on each node.
 #[derive(Clone, Copy, Debug)]
 pub struct Expiry {
-    /// Before this time, the value is alive for all nodes.
+    /// Before this time, the written value has not expired on any node's clock.
     pub earliest: TimeUs,
     /// After this time, the value has expired for all nodes.
     pub latest: TimeUs,

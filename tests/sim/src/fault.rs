@@ -73,7 +73,8 @@ faults! {
     Away, "away";
     /// The keyspace's plugin is quarantined (stopped on all nodes) for a while.
     Quarantine, "quarantine";
-    /// Connections break during writes, but the writes in flight still arrive much later. Active for the whole run.
+    /// A network fault: a connection breaks, but the writes in flight on it still arrive much later. If enabled, this
+    /// fault is active throughout the simulation run.
     Late, "late";
     /// The replication factor or the quorums of a keyspace change.
     Copies, "copies";
@@ -92,9 +93,9 @@ faults! {
 }
 
 impl Fault {
-    /// The fault classes that [`crate::plan`] leaves out when it randomly disables faults in runs with membership
-    /// changes. Regression tests replay fixed random seeds. Drawing a random number for these classes would shift all
-    /// later numbers, and so change the runs that those tests replay.
+    /// The fault classes that are never switched off at random. In runs with membership changes, [`crate::plan`] may
+    /// switch off each of the other classes. Drawing random numbers for these classes too would shift all later
+    /// numbers, and so change the runs that regression tests replay from fixed seeds.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,

@@ -162,8 +162,8 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a disk task for moving a partition between nodes. In runs that test tombstone GC or have two keyspaces,
-    /// often delays the task that deletes the old owner's copy.
+    /// Runs a disk task for moving a partition between nodes. Often delays the task if it deletes the old owner's copy.
+    /// Only two kinds of simulation run use this delay: those that test tombstone GC, and those with two keyspaces.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });

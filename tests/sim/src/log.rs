@@ -25,7 +25,7 @@ const KEYSPACE_NAME: &str = "sim";
 /// The id of the second keyspace that some runs have. This keyspace starts with the settings of the main keyspace,
 /// [`KEYSPACE`].
 pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
-/// The version labels of a keyspace's uploaded plugin. Upgrades and rollbacks switch between these two versions.
+/// A simulated plugin has two versions, labelled "1" and "2". Upgrades and rollbacks switch between them.
 const FIRST_VERSION: &str = "1";
 const NEXT_VERSION: &str = "2";
 
@@ -236,9 +236,9 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // A node proposes to join the cluster each time it starts. Drop that proposal if the node has restarted again
-        // in the meantime. Exception: keep such stale proposals until the Raft log first stalls or the simulator first
-        // jumps ahead in time.
+        // A node proposes to join the cluster each time it starts. Drop such a proposal if the node has restarted since
+        // making it. This filter is off while `stalled_until` is zero, so a stale proposal can still commit early in a
+        // run.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -337,9 +337,9 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // The cluster has fenced this process, so restart it. This happens if the node's previous process proposed
-            // to join, and the Raft log committed that proposal only after the restart. The cluster then takes the
-            // previous process for the current one.
+            // The cluster has fenced this process, so restart the node. This happens if a join proposal from before the
+            // node's last crash commits late. The cluster then registers the dead process as current, and fences the
+            // live one.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

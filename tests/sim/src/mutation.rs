@@ -38,164 +38,172 @@ macro_rules! mutations {
 }
 
 mutations! {
-    /// Bug: a replica acknowledges a write before its disk has committed the write.
+    /// Injected bug: a replica acknowledges a write before its disk has committed the write.
     AckBeforeCommit, "ack-before-commit";
-    /// Bug: the coordinator counts a replica's refusal as an acknowledgement.
+    /// Injected bug: the coordinator counts a replica's refusal as an acknowledgement.
     RefusalAsAck, "refusal-as-ack";
-    /// Bug: a replica accepts a client's write even if it stores a later timestamp for the key. A correct replica
-    /// rejects such a write, and skips this check only for repairs.
+    /// Injected bug: a replica accepts a client's write even if it stores a later timestamp for the key. A correct
+    /// replica rejects the write, so that the coordinator retries with a higher timestamp. Only repairs skip this
+    /// check.
     NoFreshMark, "no-fresh-mark";
-    /// Bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale, although a
-    /// majority of replicas have already stored it. At that point the timestamp must be final.
+    /// Injected bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale,
+    /// although a majority of replicas have already stored it. At that point the timestamp must be final.
     OrderForgotten, "order-forgotten";
-    /// Bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
+    /// Injected bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
-    /// Bug: the coordinator counts one replica's acknowledgement twice.
+    /// Injected bug: the coordinator counts one replica's acknowledgement twice.
     AckTwice, "ack-twice";
-    /// Bug: replicas accept a write even if it began under a long outdated cluster configuration (epoch).
+    /// Injected bug: replicas accept a write even if it began under a long outdated cluster configuration (epoch).
     AnyEpoch, "any-epoch";
-    /// Bug: reads use a quorum that is too small by one.
+    /// Injected bug: reads use a quorum that is too small by one.
     ReadQuorumShort, "read-quorum-short";
-    /// Bug: writes use a quorum that is too small by one.
+    /// Injected bug: writes use a quorum that is too small by one.
     WriteQuorumShort, "write-quorum-short";
-    /// Bug: the in-memory cache of record metadata survives a power cut, and so describes writes that the disk lost.
+    /// Injected bug: the in-memory cache of record metadata survives a power cut, and so describes writes that the disk
+    /// lost.
     StaleMetadata, "stale-metadata";
-    /// Bug: an fsync reports success but persists nothing.
+    /// Injected bug: an fsync reports success but persists nothing.
     NoSync, "no-sync";
-    /// Bug: one node resolves conflicts by keeping the earliest write instead of the latest.
+    /// Injected bug: one node resolves conflicts by keeping the earliest write instead of the latest.
     WrongWinner, "wrong-winner";
-    /// Bug: one node skips entries of the cluster's metadata log.
+    /// Injected bug: one node computes a different ring than the other nodes from the same cluster configuration.
     LogGap, "log-gap";
-    /// Bug: one node computes a different ring than the other nodes from the same cluster configuration.
+    /// Injected bug: one node computes a different ring than the other nodes from the same cluster configuration.
     ForkedTable, "forked-table";
-    /// Bug: a node sends each reply twice.
+    /// Injected bug: a node sends each reply twice.
     ReplyTwice, "reply-twice";
-    /// Bug: timers fire late, so nodes miss deadlines.
+    /// Injected bug: timers fire late, so nodes miss deadlines.
     LateTick, "late-tick";
-    /// Bug: a replicated write loses its causal context, which lists the versions that it supersedes.
+    /// Injected bug: a replicated write loses its causal context, which lists the versions that it supersedes.
     WriteWithoutContext, "write-without-context";
-    /// Bug: a causal context is reduced to a plain version vector, which cannot represent gaps. A write with that
-    /// context then overwrites versions that the client never saw.
+    /// Injected bug: a causal context is reduced to a plain version vector, which cannot represent gaps. A write with
+    /// that context then overwrites versions that the client never saw.
     PlainMaximum, "plain-maximum";
-    /// Bug: a coordinator replicates a write with the version id (dot) of the previous write.
+    /// Injected bug: a coordinator replicates a write with the version id (dot) of the previous write.
     OldName, "old-name";
-    /// Bug: the background check for corrupt records (scrub) reads nothing.
+    /// Injected bug: the background check for corrupt records (scrub) reads nothing.
     NoScrub, "no-scrub";
-    /// Bug: hints count towards W although the client did not request a sloppy quorum.
+    /// Injected bug: hints count towards W although the client did not request a sloppy quorum.
     HintsCount, "hints-count";
-    /// Bug: a hint that counts towards W is not fsynced, so a power cut loses it.
+    /// Injected bug: a hint that counts towards W is not fsynced, so a power cut loses it.
     HintNotSynced, "hint-not-synced";
-    /// Bug: a node acknowledges a hint without storing it.
+    /// Injected bug: a node acknowledges a hint without storing it.
     HintNotKept, "hint-not-kept";
-    /// Bug: a restarted node does not load its stored hints.
+    /// Injected bug: a restarted node does not load its stored hints.
     HintsForgotten, "hints-forgotten";
-    /// Bug: a hint is deleted before the target replica has acknowledged it.
+    /// Injected bug: a hint is deleted before the target replica has acknowledged it.
     HintDroppedEarly, "hint-dropped-early";
-    /// Bug: while a partition moves, a write needs only one quorum among all old and new replicas, instead of a quorum
-    /// of each set.
+    /// Injected bug: while a partition moves, a write needs only one quorum among all old and new replicas, instead of
+    /// a quorum of each set.
     UnionQuorum, "union-quorum";
-    /// Bug: a new replica reports that it has a partition before it has fetched the data.
+    /// Injected bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// Bug: while a partition moves, the new replica copies the data from an old replica that has not yet learned of
-    /// the move. The copy finishes too early, and can miss writes that the old replica accepts afterwards.
+    /// Injected bug: while a partition moves, the new replica copies the data from an old replica that has not yet
+    /// learned of the move. The copy finishes too early, and can miss writes that the old replica accepts afterwards.
     DeadSession, "dead-session";
-    /// Bug: a replica applies a CRDT operation twice.
+    /// Injected bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
-    /// Bug: a CRDT operation overwrites the state on the coordinator's disk instead of merging with it. Updates that
-    /// arrived since the coordinator read the state are lost.
+    /// Injected bug: a CRDT operation overwrites the state on the coordinator's disk instead of merging with it.
+    /// Updates that arrived since the coordinator read the state are lost.
     ApplyBlind, "apply-blind";
-    /// Bug: a CRDT operation uses only the state on the coordinator's disk, and ignores the other replicas.
+    /// Injected bug: a CRDT operation uses only the state on the coordinator's disk, and ignores the other replicas.
     ApplyUnread, "apply-unread";
-    /// Bug: the retry of a CRDT operation applies the operation again.
+    /// Injected bug: the retry of a CRDT operation applies the operation again.
     ApplyAgain, "apply-again";
-    /// Bug: replicas do not record which CRDT operations they stored, so they cannot recognize a retry.
+    /// Injected bug: replicas do not record which CRDT operations they stored, so they cannot recognize a retry.
     NoReceipts, "no-receipts";
-    /// Bug: a read of a CRDT uses only the first sibling instead of merging all siblings.
+    /// Injected bug: a read of a CRDT uses only the first sibling instead of merging all siblings.
     ViewUnjoined, "view-unjoined";
-    /// Bug: a resolver that merges siblings on reads receives only the first sibling.
+    /// Injected bug: a resolver that merges siblings on reads receives only the first sibling.
     MergeOne, "merge-one";
-    /// Bug: if the resolver plugin fails during a read, the client gets an empty value.
+    /// Injected bug: if the resolver plugin fails during a read, the client gets an empty value.
     MergeNothing, "merge-nothing";
-    /// Bug: a node keeps the data of a partition that it no longer owns.
+    /// Injected bug: a node keeps the data of a partition that it no longer owns.
     NothingDropped, "nothing-dropped";
-    /// Bug: a node keeps the data of dropped keyspaces.
+    /// Injected bug: a node keeps the data of dropped keyspaces.
     DroppedKept, "dropped-kept";
-    /// Bug: the name of a dropped keyspace is reused before all members have applied the drop.
+    /// Injected bug: the name of a dropped keyspace is reused before all members have applied the drop.
     NameFreedEarly, "name-freed-early";
-    /// Bug: a replica purges tombstones before all replicas have confirmed that they hold the same data.
+    /// Injected bug: a replica purges tombstones before all replicas have confirmed that they hold the same data.
     PurgeEarly, "purge-early";
-    /// Bug: a node reports that it has delivered all its old hints while it still stores some. Tombstone GC relies on
-    /// this report.
+    /// Injected bug: a node reports that it has delivered all its old hints while it still stores some. Tombstone GC
+    /// relies on this report.
     DrainedWithHints, "drained-with-hints";
-    /// Bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing the
-    /// data.
+    /// Injected bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing
+    /// the data.
     ConfirmUnseen, "confirm-unseen";
-    /// Bug: replicas accept a delayed write that is so old that GC may already have purged a tombstone that supersedes
-    /// it.
+    /// Injected bug: replicas accept a delayed write that is so old that GC may already have purged a tombstone that
+    /// supersedes it.
     ClosedTaken, "closed-taken";
-    /// Bug: a node reports that it has deleted the partitions that moved to other nodes, although it still stores them.
+    /// Injected bug: a node reports that it has deleted the partitions that moved to other nodes, although it still
+    /// stores them.
     RidEarly, "rid-early";
-    /// Bug: tombstone GC purges a tombstone once its epoch (cluster configuration number) is old enough. Correct GC
-    /// also requires the tombstone's timestamp to be old enough.
+    /// Injected bug: tombstone GC purges a tombstone once its epoch (cluster configuration number) is old enough.
+    /// Correct GC also requires the tombstone's timestamp to be old enough.
     EpochAlone, "epoch-alone";
-    /// Bug: a replica purges values that have expired by its own clock, not by the time that all members agreed on.
+    /// Injected bug: a replica purges values that have expired by its own clock, not by the time that all members
+    /// agreed on.
     ExpiryByOwnClock, "expiry-by-own-clock";
-    /// Bug: expired values are never purged.
+    /// Injected bug: expired values are never purged.
     ExpiredKept, "expired-kept";
-    /// Bug: a node forgets the version ids (dots) of purged records, and allocates them again.
+    /// Injected bug: a node forgets the version ids (dots) of purged records, and allocates them again.
     PurgedDotsForgotten, "purged-dots-forgotten";
-    /// Bug: the delete of a CRDT value removes only the CRDT states that the coordinator has read. A concurrent
-    /// operation on another replica can then bring the deleted data back.
+    /// Injected bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched
+    /// no data.
     CutoffLost, "cutoff-lost";
-    /// Bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched no data.
+    /// Injected bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched
+    /// no data.
     CopiesAtOnce, "copies-at-once";
-    /// Bug: anti-entropy ignores changes of a keyspace's replication factor. A node keeps using the initial factor to
-    /// decide which records to compare.
+    /// Injected bug: anti-entropy ignores changes of a keyspace's replication factor. A node keeps using the initial
+    /// factor to decide which records to compare.
     UngroupedDigests, "ungrouped-digests";
-    /// Bug: overwritten versions are not removed from the anti-entropy hashes.
+    /// Injected bug: overwritten versions are not removed from the anti-entropy hashes.
     NothingSubtracted, "nothing-subtracted";
-    /// Bug: messages omit the sender's wall clock. The receiver then mistakes the sender's hybrid logical clock for its
-    /// wall clock.
+    /// Injected bug: messages omit the sender's wall clock. The receiver then mistakes the sender's hybrid logical
+    /// clock for its wall clock.
     NoWallClock, "no-wall-clock";
-    /// Bug: a node trusts the wall clock of every peer, however far ahead.
+    /// Injected bug: a node trusts the wall clock of every peer, however far ahead.
     AnyClock, "any-clock";
-    /// Bug: a replica gives each received write a timestamp from its own clock, so merged records differ between
-    /// replicas.
+    /// Injected bug: a replica gives each received write a timestamp from its own clock, so merged records differ
+    /// between replicas.
     JoinNewTimestamp, "join-new-timestamp";
-    /// Bug: the Raft leader raises the cluster's feature level without checking that all members support it.
+    /// Injected bug: the Raft leader raises the cluster's feature level without checking that all members support it.
     LevelUnasked, "level-unasked";
-    /// Bug: a replica's truncated answer to a range read is treated as the whole range.
+    /// Injected bug: a replica's truncated answer to a range read is treated as the whole range.
     RangeShort, "range-short";
-    /// Bug: replicas omit tombstones from their answers to range reads, so stale replicas resurrect deleted keys.
+    /// Injected bug: replicas omit tombstones from their answers to range reads, so stale replicas resurrect deleted
+    /// keys.
     RangeNoTombstones, "range-no-tombstones";
-    /// Bug: in a range read, replicas report that their records match the coordinator's without comparing the hashes.
+    /// Injected bug: in a range read, replicas report that their records match the coordinator's without comparing the
+    /// hashes.
     RangeNoDigests, "range-no-digests";
-    /// Bug: a scan skips the keys in some hash buckets of a partition.
+    /// Injected bug: a scan skips the keys in some hash buckets of a partition.
     ScanSkipsBucket, "scan-skips-bucket";
-    /// Bug: a node that does not own a partition answers a scan from its own disk.
+    /// Injected bug: a node that does not own a partition answers a scan from its own disk.
     ScanOldOwner, "scan-old-owner";
-    /// Bug: the cursor of a watch skips a change that the client has not received.
+    /// Injected bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// Bug: a watch resumes too far ahead in the stream of changes, so the client misses some changes.
+    /// Injected bug: GC purges a tombstone before a watching client has received the delete, and the client is never
+    /// told. A correct node tells the client to reload all watched keys.
     SinceEarly, "since-early";
-    /// Bug: GC purges a tombstone before a watching client has received the delete, and the client is never told. A
-    /// correct node tells the client to reload all watched keys.
+    /// Injected bug: GC purges a tombstone before a watching client has received the delete, and the client is never
+    /// told. A correct node tells the client to reload all watched keys.
     PurgedUnseen, "purged-unseen";
-    /// Bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
+    /// Injected bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
     TokenAhead, "token-ahead";
-    /// Bug: a session token omits its client's writes, which breaks read-your-writes.
+    /// Injected bug: a session token omits its client's writes, which breaks read-your-writes.
     SessionForgets, "session-forgets";
-    /// Bug: a read with a session token keeps waiting for a version that tombstone GC has purged.
+    /// Injected bug: a read with a session token keeps waiting for a version that tombstone GC has purged.
     SessionWaitsForPurged, "session-waits-for-purged";
-    /// Bug: a node ignores changes to a role, and keeps enforcing the role's first grants.
+    /// Injected bug: a node ignores changes to a role, and keeps enforcing the role's original permissions.
     GrantsCached, "grants-cached";
-    /// Bug: a node ignores the revocation of certificates.
+    /// Injected bug: a node ignores the revocation of certificates.
     RevokedKeyAccepted, "revoked-key-accepted";
 }
 
 impl SimState {
-    /// Returns the replication factor of each keyspace, which a node uses to group its anti-entropy hashes. If the bug
-    /// `UngroupedDigests` is injected, returns the factors from the start of the run instead of the current ones.
+    /// Returns each keyspace's replication factor, from which anti-entropy determines the keyspaces that two nodes both
+    /// store. One injected bug makes nodes ignore changes to the factors. With that bug, returns the initial factors.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
@@ -233,8 +241,8 @@ impl World {
         keys.map(|key| (key.clone(), RecordMeta::of(&machine.disk.record(&key)).rows)).collect()
     }
 
-    /// Injects the bug [`Mutation::NothingSubtracted`]: adds overwritten versions back to the anti-entropy hashes,
-    /// after a commit has correctly removed them.
+    /// Injects the bug [`Mutation::NothingSubtracted`], in which overwritten versions stay in the anti-entropy hashes.
+    /// The real commit code has already subtracted those versions, so this function adds them back.
     pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
         if before.is_empty() {
             return;
@@ -276,16 +284,16 @@ impl World {
         Arc::make_mut(state).ring = other.ok();
     }
 
-    /// Injects the run's deliberate bug into a disk write, if the bug affects disk writes. Most such bugs concern CRDT
-    /// operations.
+    /// Alters a disk write to simulate the bug that this mutation-testing run injects. Does nothing if that bug does
+    /// not affect disk writes.
     pub(crate) fn mutate_write(&mut self, id: NodeId, job: &mut WriteJob) {
         let joined = self.sim.plan.workload.is_joined();
         if joined && self.sim.plan.mutation == Some(Mutation::JoinNewTimestamp) {
             let now_us = self.sim.now_us;
             job.version.written = Hlc::from_ms(self.machine(id).now(now_us).wall_ms);
         }
-        // Some injected bugs need a CRDT operation to be applied twice. For those bugs, remove the operation's id
-        // (`receipt`), which nodes use to detect duplicates.
+        // These injected bugs apply a CRDT operation twice, which deduplication would prevent. Disable deduplication by
+        // removing the operation's id (`receipt`) from the disk write.
         let twice = [Mutation::NoReceipts, Mutation::ApplyTwice, Mutation::ApplyAgain];
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
@@ -297,8 +305,9 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // Mark the write and its duplicate as repairs, which skip the timestamp check. Both have the same
-                // timestamp, so a replica would reject the second one as stale if they were client writes.
+                // This injected bug stores a CRDT operation twice, as two writes with the same timestamp. Mark both as
+                // repairs. A replica requires a client's write to be newer than the stored record, so it would reject
+                // the second write. Repairs skip that check.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -314,8 +323,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // Injected bug: apply a retried CRDT operation a second time. The disk task for a retry does not carry
-                // the operation, so substitute the last operation that this node ran.
+                // Injected bug: a retry applies a CRDT operation a second time. A retry's disk task holds no operation
+                // to apply. So reuse the last operation that this node ran, which may differ from the retried one.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

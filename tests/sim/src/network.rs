@@ -20,11 +20,11 @@ use mks_logic::protocol::event::Input;
 use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
 use mks_logic::protocol::message::{Message, WriteOutcome};
 
-/// The reconnect interval is the heartbeat interval divided by this number.
+/// A simulated node retries a failed connection to a peer after the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
 
-/// While the fault [`Fault::Late`] is enabled, this percentage of write messages break their connection and then arrive
-/// late.
+/// The chance, in percent, that the simulator breaks a connection while a write is in flight on it. The write is still
+/// delivered, but late. Applies only while [`Fault::Late`] is enabled.
 const LATE_PERCENT: u64 = 2;
 
 /// The chance that a coordinator crashes just after sending a client's write to a replica. Applies only to runs that
@@ -232,8 +232,9 @@ impl World {
                 (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
-                // Injected bug: while a partition moves, count an old replica's acknowledgement as if a new replica had
-                // also sent one, and vice versa.
+                // Injected bug: while a partition moves, one acknowledgement counts for both the old and the new
+                // replica set. To simulate this, deliver a copy of the acknowledgement in the name of a replica from
+                // the other set.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -279,8 +280,9 @@ impl World {
         }
     }
 
-    /// While a partition moves, some nodes lose it and others gain it. If `one` loses a partition, returns a node that
-    /// gains it, and vice versa. Uses the cluster state as `coordinator` sees it.
+    /// Finds a counterpart of the node `one` in a partition move. For a node that loses the partition, returns a node
+    /// that gains it. For a node that gains the partition, returns a node that loses it. Uses the cluster state as
+    /// `coordinator` sees it.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

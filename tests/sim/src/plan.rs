@@ -81,7 +81,7 @@ pub struct Plan {
     pub lists: bool,
     /// Whether some clients watch keys for changes.
     pub watched: bool,
-    /// Clients also delete values of data types.
+    /// Whether clients also delete keys that hold CRDTs.
     pub deletes_types: bool,
     /// The longest lifetime that clients give a value, or 0 if no value expires.
     pub ttl_ms: u64,
@@ -353,8 +353,9 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Disable each fault class with a chance of 90 %. Leave out the classes in `Fault::LATER`: drawing random
-            // numbers for them would change the runs that regression tests replay from fixed seeds.
+            // Switch off each fault class with a chance of 90 %. The classes in `Fault::LATER` keep their current
+            // setting: drawing random numbers for them would change the runs that regression tests replay from fixed
+            // seeds.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -441,7 +442,8 @@ impl Plan {
         self
     }
 
-    /// Whether unsynced data can be lost in this run. Such runs use the durability `sync` by default.
+    /// Whether this simulation run injects power cuts, which lose unsynced data. To protect acknowledged writes, such
+    /// runs default to the durability `sync`.
     #[must_use]
     pub fn loses_power(&self) -> bool {
         self.faults.has(Fault::PowerCut) || self.faults.has(Fault::Blackout)
@@ -464,9 +466,9 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // Nodes deduplicate retries by remembering request ids. In a causal keyspace, use the default limit on
-            // remembered ids, not a reduced one. If a node forgot an id, the retry of that write would create a second
-            // sibling.
+            // Some simulation runs lower the number of request ids that a node remembers for deduplicating retries.
+            // Restore the default for a causal keyspace. There, retrying a write whose id was forgotten would create a
+            // second sibling.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

@@ -17,14 +17,15 @@ pub const KEEP_PLUGIN: ResolverHash = ResolverHash([2; 32]);
 
 /// The resolver that merges on reads. The merged value is the concatenation of all siblings.
 pub const UNION_PLUGIN: ResolverHash = ResolverHash([5; 32]);
-/// The hash of the mock resolver that merges on writes. Test values are numbers, and the merged value is their sorted
-/// union. A deleted key stays deleted.
+/// Identifies the mock conflict resolver that merges on writes. That resolver treats values as sets of numbers, and
+/// returns their sorted union. It keeps a deleted key deleted.
 pub const JOIN_PLUGIN: ResolverHash = ResolverHash([6; 32]);
 
 /// The hash of the mock shadow plugin. A shadow runs beside the real plugin only for comparison, so a shadow's wrong
 /// results must do no harm.
 pub const SHADOW_PLUGIN: ResolverHash = ResolverHash([9; 32]);
-/// The result of every CRDT call to the mock shadow plugin, which runs beside the real plugin only for comparison.
+/// The fixed bytes that the mock shadow plugin returns from any CRDT call. A shadow plugin runs beside the real plugin
+/// only for comparison.
 const SHADOW_OUTPUT: Bytes = Bytes::from_static(b"rival");
 
 /// Each mock plugin has two versions that behave identically. Given the hash of one, returns the hash of the other.
@@ -54,8 +55,8 @@ pub enum MockPlugins {
     BadIndex,
     /// The conflict resolver always returns an incomplete result.
     Short,
-    /// The resolver wrongly keeps the earliest write instead of the latest. Used for an injected bug, and for the
-    /// shadow plugin, which runs beside the real plugin only for comparison.
+    /// In this mode, the mock conflict resolver keeps the earliest write instead of the latest. One injected bug uses
+    /// this mode. So does the shadow (comparison-only) plugin, to test that its wrong results do no harm.
     Wrong,
 }
 
@@ -130,13 +131,14 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin only for comparison.
+    /// Starts a mock CRDT call: fails if this mock is set to inject a fault, and otherwise returns whether `data_type`
+    /// is the shadow plugin. A shadow plugin runs beside the real plugin only for comparison.
     ///
     /// # Errors
-    /// Simulates a failing CRDT plugin:
-    /// - If `self` is `Trap` or `Budget`, every plugin fails.
-    /// - If `self` is `Wrong`, no plugin fails.
-    /// - Otherwise, only the shadow plugin fails.
+    /// The variant of `self` selects which plugins fail:
+    /// - `Trap` or `Budget`: every plugin.
+    /// - `Wrong`: no plugin.
+    /// - Any other variant: only the shadow plugin.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

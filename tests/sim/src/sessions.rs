@@ -29,7 +29,7 @@ pub(crate) struct Sessions {
     rng: Rng,
     /// The session of each client. Empty in runs without session tokens.
     clients: Vec<SessionClient>,
-    /// All reads that tested a session token, in the order of their request numbers.
+    /// The reads that the simulator has sent to check read-your-writes, in the order of sending.
     reads: Vec<SessionRead>,
 }
 
@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return, according to the client's session guarantees.
     pub promised: Hlc,
-    /// True if, when the read began, tombstone GC was allowed on every node to purge up to the timestamp `promised`.
-    /// The version that the client saw earlier in its session may then be gone.
+    /// True if the version that the client saw earlier in its session may have been purged. That is the case if, when
+    /// the read began, every node's tombstone GC cutoff had reached that version's timestamp.
     pub below_watermark: bool,
 }
 

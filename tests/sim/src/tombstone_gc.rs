@@ -125,14 +125,15 @@ impl World {
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
             _ => {}
         }
-        // Injected bug: the node forgets which version ids (dots) the purged records used. A purge reports these ids to
-        // the node's dot allocator, so swap in a throwaway allocator during the purge.
+        // Injected bug: the node forgets which version ids (dots) the purged records used. A purge saves these ids in
+        // the node's dot allocator to prevent their reuse. Give the purge a throwaway allocator, so that the real one
+        // never learns the ids.
         let own_dots = (mutation == Mutation::PurgedDotsForgotten).then(|| std::mem::take(&mut self.machine(id).dots));
         let is_wrong = purge.watermark != watermark;
         let outcome = self.gc_work(id, &GcWork::Purge(purge));
         own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
-        // If an injected bug changed the cutoff (watermark) up to which GC purged, overwrite the stored cutoff with the
-        // correct one. The bug must affect only which records are purged, not GC's recorded progress.
+        // An injected bug may have made GC purge up to a wrong cutoff, which the purge then saved as its progress. Save
+        // the correct cutoff instead, so that the bug affects only which records are purged.
         if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
         }
@@ -167,8 +168,8 @@ impl World {
         self.commit_soon(id);
     }
 
-    /// Injects the bug [`Mutation::RidEarly`]: reports that a node has deleted its former partitions. The node may
-    /// still store them.
+    /// Injects the bug [`Mutation::RidEarly`]: a node tells the Raft log that it has deleted the partitions it no
+    /// longer owns, without waiting for the deletion.
     pub(crate) fn rid_early(&mut self, id: NodeId) {
         let state = &self.sim.machine(id).state;
         if self.sim.plan.mutation == Some(Mutation::RidEarly) && state.is_leftover(id) && state.change.is_none() {
@@ -177,7 +178,7 @@ impl World {
         }
     }
 
-    /// Runs a job of tombstone GC, and passes each record that the job has purged to the invariants.
+    /// Runs a tombstone GC job, and reports each purged record to the simulator's invariant checkers.
     fn gc_work(&mut self, id: NodeId, work: &GcWork) -> GcOutcome {
         let purged = if let GcWork::Purge(purge) = work { Some(purge.partition) } else { None };
         let record =

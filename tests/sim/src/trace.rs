@@ -11,7 +11,7 @@ pub enum Retention {
     Nothing,
     /// Keeps only a hash of the trace, to compare runs.
     Hash,
-    /// Keeps a hash of the whole trace, and at most this number of the trace's last lines.
+    /// A mode that keeps the last lines of the simulation's event log, up to the given count, and a hash of all lines.
     Lines(usize),
 }
 

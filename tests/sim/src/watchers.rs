@@ -27,7 +27,8 @@ use std::ops::Range;
 /// Share of runs in which clients watch keys, among the runs whose faults and limits allow watches.
 const WATCHED_PERCENT: u64 = 30;
 const WATCHERS: usize = 3;
-/// The request numbers (tickets) that are reserved for the polls of watching clients.
+/// The range of request ids that watching clients use to ask for changes. A separate range lets the simulator recognize
+/// the replies to those requests.
 pub(crate) const TICKETS: Range<u64> = 1 << 61..1 << 62;
 /// After the faults, watchers must be up to date within this time.
 const CATCH_UP_MS: u64 = 20_000;
@@ -165,8 +166,8 @@ impl World {
         ticket
     }
 
-    /// Finds the request for changes that has the id `ticket`. Returns (index of the watching client, index of the
-    /// watched partition).
+    /// Finds the watch poll that has the request id `ticket`. Returns the index of the watching client, and the index
+    /// of the polled partition in that client's list.
     fn poll_of(&self, ticket: Ticket) -> Option<(usize, usize)> {
         let index = |watcher: &Watcher| watcher.partitions.iter().position(|poll| poll.ticket == Some(ticket));
         self.watchers.iter().enumerate().find_map(|(number, watcher)| Some((number, index(watcher)?)))
@@ -174,7 +175,8 @@ impl World {
 
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        // A node that crashes never answers this poll, so schedule the next poll for the time when this one times out.
+        // Before asking a node for changes, schedule the watching client's next request for when this one times out.
+        // The node might crash and never answer.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;

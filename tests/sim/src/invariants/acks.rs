@@ -32,16 +32,16 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Skip the write if a power cut or tombstone GC may have removed it. This acknowledgement may answer a
-            // retry, for which the node repeats its first reply without storing the write again.
+            // Do not check that replicas store an acknowledged write if a power cut or tombstone GC may have removed
+            // it. A node acknowledges a retry by repeating its first reply, so the write may be gone by then.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // If the simulator has corrupted this replica's record, the write may be lost through no fault of the
-                // replica. Count the write as stored.
+                // When counting the replicas that store an acknowledged write, include a replica whose record the
+                // simulator has corrupted. That replica may have lost the write through no fault of its own.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }

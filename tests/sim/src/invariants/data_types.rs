@@ -3,11 +3,13 @@
 //! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
 //! - A set contains each acknowledged element that no client removed.
 //! - An element stays removed if the remove began after the add was acknowledged.
-//! - A delete removes all operations that were acknowledged before it began, and none that began after its end.
-//! - While a plugin is quarantined (stopped on all nodes), no node calls it for its keyspace.
+//! - Deleting a key erases all operations that were acknowledged before the delete began. It erases no operation that
+//!   began after the delete ended.
 //!
 //! Operations and elements are unique. An unacknowledged operation may take effect at any time after it began, or
 //! never.
+//!
+//! Also checks that no node calls a keyspace's CRDT plugin while that plugin is quarantined (stopped on all nodes).
 
 use super::{Invariant, Verdict};
 use crate::endings::{Expiries, Expiry};
@@ -61,7 +63,7 @@ struct Updates {
     removes: BTreeMap<u64, Vec<Interval>>,
     /// The start and end time of each delete of the entire CRDT.
     deletes: Vec<Interval>,
-    /// The time intervals in which the entire CRDT may have expired.
+    /// For each write with a TTL to this key: the time window in which that TTL may have expired the key's whole CRDT.
     expiries: Vec<Interval>,
 }
 

@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(super) struct Epochs {
-    /// The expected cluster state after each number of applied log entries.
+    /// Maps a count of applied Raft log entries to the cluster state that every node must have at that count.
     states: BTreeMap<usize, Arc<State>>,
-    /// The latest epoch (cluster configuration number) of each node's process. Each restart gets its own entry, because
-    /// a node may restart in an earlier epoch after a power cut.
+    /// Maps (node id, boot id) to the latest epoch (cluster configuration number) that the process has reached. The
+    /// boot id is part of the key because a node may restart in an earlier epoch after a power cut.
     latest: BTreeMap<(NodeId, u128), Epoch>,
     /// The epoch (cluster configuration number) in which each write attempt began. An attempt is identified by its key,
     /// dot (version id) and timestamp. The dot is not enough: all attempts of a write share one dot, and different keys

@@ -16,8 +16,8 @@ impl Invariant for Expiry {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip CRDT keyspaces. A later operation on a CRDT can postpone the expiry of the data that earlier operations
-        // wrote.
+        // The check that reads return no expired values does not apply to CRDT keyspaces. There, a later operation can
+        // postpone the expiry of the data that earlier operations wrote.
         if sim.plan.workload.is_typed() {
             return Ok(());
         }

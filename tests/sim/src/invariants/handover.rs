@@ -43,7 +43,7 @@ impl Invariant for Handover {
         // hint repeatedly.
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
         for (key, written, acks, context) in &self.acked {
-            // Skip a write that was later deleted and whose tombstone GC has purged. No replica has to store it.
+            // Do not check a write if it was deleted and GC has since purged the tombstone. No replica has to store it.
             if sim.is_purged(*key, *written) {
                 continue;
             }

@@ -167,8 +167,8 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     ]
 }
 
-/// If a node's output (effect) sends a write to a peer or to the disk, returns the write's key and version. The
-/// returned boolean is true for a client's write, and false for a repair.
+/// Returns the key and version of the write that `effect` sends to a peer or to the disk, if any. The returned boolean
+/// is true for a client's write, and false for a repair.
 pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     match effect {
         Effect::Send { message: Message::Write { key, version, fresh, .. }, .. } => Some((key, version, *fresh)),
@@ -177,10 +177,11 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
     }
 }
 
-/// Whether `record` contains or supersedes the write with the timestamp `written`.
-/// - For a causal write, the record's causal context must include the write's `context`.
-/// - For other writes, the record's timestamp must be at least `written`.
-/// - In keyspaces that merge values on writes, any tombstone is also enough, because a delete is permanent there.
+/// Whether `record` contains or supersedes a given write.
+/// - A causal write is identified by `context`. The record's causal context must include `context`.
+/// - Any other write is identified by its timestamp `written`. The record's timestamp must be at least as high.
+/// - One test resolver merges values on writes, and lets a delete win over all other writes. With that resolver, a
+///   tombstone in `record` is also enough.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

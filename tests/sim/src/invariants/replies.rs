@@ -21,7 +21,8 @@ impl Invariant for Replies {
             return Err(format!("{} answers twice: {:?}", replied.node, replied.reply));
         };
         let machine = sim.machine(pending.node);
-        // Do not check the deadline if the node's process was suspended while the request was pending.
+        // This simulator check requires a node to reply by the request's deadline. Skip the check if the node's process
+        // was suspended while the request was pending.
         if machine.paused_until >= pending.sent_us && machine.paused_until > 0 {
             return Ok(());
         }

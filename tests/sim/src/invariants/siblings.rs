@@ -86,9 +86,9 @@ pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)>
     found
 }
 
-/// Returns the values that a read accounts for: the values in its result (`there`), plus the values that it may omit. A
-/// read may omit a value that was overwritten, directly or through a chain of writes, by a delete or by a value in the
-/// result. Writes that began after the read ended do not count.
+/// Returns the values that a read returned (`there`), plus the values that the read was allowed to omit. A read may
+/// omit a value that was overwritten, directly or through a chain of writes, by a delete or by a returned value. Writes
+/// that began after the read ended do not count.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();

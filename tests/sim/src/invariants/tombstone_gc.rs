@@ -31,8 +31,9 @@ fn brings_back(sim: &SimState, record: &Record, purged: &Record) -> bool {
         let is_superseded = |version: &Version| purged.superseded().covers(version.dot);
         return lineage::alive(record.versions(), 0).any(is_superseded);
     }
-    // After a resolver failure, a record may hold both an old value and the purged version that superseded it. This is
-    // not a resurrection: the newer version hides the old value, and GC purges both together.
+    // If the conflict resolver fails, a replica keeps an old value beside the newer version that superseded it. Another
+    // replica may already have purged that newer version. This is not a resurrection: the newer version still hides the
+    // old value here, and GC purges both together.
     let Some(last) = purged.last_write() else { return false };
     record.versions().iter().any(|version| version.written < last.written && !version.is_tombstone())
         && !record.versions().iter().any(|version| version.written == last.written)
@@ -83,8 +84,8 @@ impl Invariant for TombstoneGc {
 
     fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
         let (key, mut members) = (&sim.keys[at], sim.machines.iter().filter(|m| sim.log.state.has_living(m.id)));
-        // To decide whether the value had expired, use only the clocks of the cluster's initial members. Another member
-        // may have joined after the cluster agreed on the expiry, so its clock had no say.
+        // GC may purge an expired value only after it has expired on every member's clock. Check only the clocks of the
+        // initial members, because other members may have joined after the purge was decided.
         let founders = members.clone().filter(|machine| machine.id.0 <= sim.plan.nodes);
         let wall_ms =
             founders.map(|machine| self.walls.get(&machine.id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);

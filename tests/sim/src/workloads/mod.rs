@@ -61,7 +61,7 @@ impl Workload {
     pub const PLAIN: &'static [Self] = &[Self::Registers, Self::Deletes, Self::Batches];
     /// The workloads for causal keyspaces that keep siblings.
     pub const CAUSAL: &'static [Self] = &[Self::Carts, Self::Sets];
-    /// The workloads for keyspaces with a data type.
+    /// The workloads for keyspaces that store CRDTs.
     pub const TYPED: &'static [Self] = &[Self::Counts, Self::Additions];
 
     /// Whether the workload's keyspace is causal and keeps siblings.
@@ -82,7 +82,7 @@ impl Workload {
         matches!(self, Self::Joins)
     }
 
-    /// Whether the workload's keyspace has a data type.
+    /// Whether the workload's keyspace stores CRDTs.
     #[must_use]
     pub const fn is_typed(self) -> bool {
         matches!(self, Self::Counts | Self::Additions)
@@ -158,7 +158,7 @@ impl From<Operation> for Generated {
 pub struct Known {
     /// The causal context that the client last received for the key.
     pub context: Option<Context>,
-    /// The values of the key that the client last read, or has written since.
+    /// The values that the client has seen for this key: the result of its last read, updated by its own later writes.
     pub observed: Observed,
 }
 
@@ -198,7 +198,8 @@ impl Generator<'_> {
         )
     }
 
-    /// Returns a delete of the values that the client has seen, or a get if the client has not seen the key.
+    /// Generates a simulated client's request to delete the key with index `at`. The delete covers the values that the
+    /// client has seen. If the client has not seen the key yet, generates a get instead.
     fn delete(&self, at: usize) -> Generated {
         let Some(known) = self.known.get(&at) else { return self.get(at) };
         let operation = Operation::Delete { key: self.keys[at].clone() };
