@@ -22,7 +22,7 @@ pub struct Region {
 }
 
 impl Region {
-    /// Creates an empty region that covers `start..end`.
+    /// Creates a bump allocator's memory region over the addresses `start..end`, with nothing allocated yet.
     #[must_use]
     pub const fn new(start: usize, end: usize) -> Self {
         Self { start, next: start, end }
@@ -55,7 +55,7 @@ impl Region {
         is_last && fits
     }
 
-    /// Frees all allocations.
+    /// Frees all blocks that the bump allocator has handed out from this memory range.
     #[inline]
     pub fn reset(&mut self) {
         self.next = self.start;

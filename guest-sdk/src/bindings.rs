@@ -19,7 +19,8 @@ pub mod summaries;
 #[rustfmt::skip]
 pub mod storage_adapter;
 
-/// The bindings for transforming stored values. With `storage_adapter`, they form the WIT world `value-adapter`.
+/// The generated bindings for plugins that transform stored values. This module and the module `storage_adapter`
+/// together cover the WIT world `value-adapter`.
 #[rustfmt::skip]
 pub mod seeing;
 

@@ -56,10 +56,11 @@ use core::marker::PhantomData;
 /// The unique id (dot) and the time of an update. A plugin has no clock or random numbers of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Context {
-    /// The id of the node that runs the update.
+    /// The id of the node that applies the client's operation to the CRDT.
     pub node: u64,
-    /// An opaque id for the node's current series of updates. The node gets a new id each time it starts, and after it
-    /// has lost or dropped records. The id also changes when the key's state is reset to empty.
+    /// An opaque id that, together with `node` and `counter`, identifies one CRDT operation. The id changes for all
+    /// keys when the node starts, and after it has lost or dropped records. It also changes for one key when that key's
+    /// state is reset to empty.
     pub incarnation: u64,
     /// A sequence number that rises with each update that this node runs in its current incarnation. Successive updates
     /// of one key may skip numbers.

@@ -202,7 +202,7 @@ fn end_of(column: &[u8]) -> u32 {
 /// A range of keys in one table.
 #[derive(Clone, Copy, Debug)]
 pub struct Range<'a> {
-    /// The number of the table.
+    /// The index, counted from 0, of the storage engine's table that contains this key range.
     pub table: u8,
     /// The inclusive lower bound.
     pub start: &'a [u8],

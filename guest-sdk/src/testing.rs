@@ -169,7 +169,8 @@ impl<D: DataType> Replica<D> {
         Ok(reply)
     }
 
-    /// Evaluates a query. An empty replica uses the default state.
+    /// Runs a read-only query on this test replica's CRDT state. If the replica has no state yet, the query runs on the
+    /// CRDT's default state.
     ///
     /// # Errors
     /// If the data type rejects the query, or the result is not valid UTF-8.
@@ -191,7 +192,8 @@ impl<D: DataType> Replica<D> {
         self.next.now = self.next.now.max(other.next.now);
     }
 
-    /// Returns the encoded state, or `None` if the replica is empty.
+    /// Returns this test replica's encoded CRDT state, or `None` if it has not yet applied an operation or merged a
+    /// state.
     #[must_use]
     pub fn state(&self) -> Option<&[u8]> {
         self.state.as_deref()
@@ -250,7 +252,9 @@ impl<R: ValueResolver> Resolver for MetadataPass<R> {
     const VERSION: &'static str = R::VERSION;
 
     fn settle(conflict: resolver::Conflict<'_>) -> Verdict {
-        // Return an out-of-range index to signal that the resolver needs the values to decide this conflict.
+        // A resolver is first called with the versions' metadata only. If that is not enough to decide, return a
+        // version index past the end of the conflict. The caller takes that as a request for a second call with the
+        // values.
         R::by_metadata(conflict).unwrap_or(Verdict::Keep(conflict.len()))
     }
 }

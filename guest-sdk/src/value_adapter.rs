@@ -49,7 +49,8 @@ use core::marker::PhantomData;
 /// The settings and the storage format that a value adapter reports when it starts ([`ValueAdapter::start`]).
 #[derive(Clone, PartialEq, Eq)]
 pub struct Started {
-    /// Opaque bytes that the host passes to every `pack` and `unpack` call. The node never writes them to disk.
+    /// The plugin's own settings for encoding and decoding stored values, such as an encryption key. The node passes
+    /// these opaque bytes to every `pack` and `unpack` call, and never writes them to disk.
     pub settings: Vec<u8>,
     /// The name of the stored format: 1 to 128 printable ASCII characters. Adapters with the same format name must be
     /// able to read each other's values.
@@ -98,11 +99,13 @@ impl Secrets {
 /// One value that the adapter must encode (`pack`) or decode (`unpack`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Row<'a> {
-    /// Identifies the value uniquely within the store. Empty unless [`ValueAdapter::SEES_KEYS`] is true.
+    /// The table and key of the value to encode or decode, which are unique within the store. The node leaves this
+    /// empty unless the plugin sets [`ValueAdapter::SEES_KEYS`].
     pub name: &'a [u8],
     /// The original value in [`ValueAdapter::pack`], or the stored bytes in [`ValueAdapter::unpack`].
     pub value: &'a [u8],
-    /// New random bytes for encoding this value, as many as [`Started::random_bytes`] requests. Empty when decoding.
+    /// Fresh random bytes for encoding this value, for example as an encryption nonce. The plugin sets their number in
+    /// [`Started::random_bytes`]. Empty when decoding.
     pub random: &'a [u8],
 }
 
@@ -111,8 +114,8 @@ pub struct Row<'a> {
 pub enum Unreadable {
     /// The stored bytes are corrupt, or were encoded for a different table or key.
     Damaged,
-    /// The value was stored with another encryption key, or in a format other than [`Started::form`]. The node handles
-    /// the value like a corrupt one, but keeps a separate count of these errors.
+    /// The value was stored with another encryption key, or in another format than the one that the plugin declared at
+    /// startup ([`Started::form`]). The node handles the value like a corrupt one, but counts these errors separately.
     Foreign,
 }
 
@@ -122,9 +125,11 @@ pub trait ValueAdapter {
     const NAME: &'static str;
     /// A human-readable version, typically `env!("CARGO_PKG_VERSION")`.
     const VERSION: &'static str;
-    /// All options that the adapter accepts. The SDK rejects any other option before it calls [`Self::start`].
+    /// All configuration options that this plugin accepts. The SDK rejects any other option before it calls
+    /// [`Self::start`].
     const OPTIONS: &'static [OptionDoc];
-    /// Whether the host fills in [`Row::name`], which contains the value's table and key.
+    /// Whether this plugin needs to know the table and key of each value that it encodes or decodes. If true, the node
+    /// passes them in [`Row::name`].
     const SEES_KEYS: bool;
     /// Working memory, such as lookup tables and buffers, that is reused for all values in one batch from the host. Use
     /// `()` if none is needed.
@@ -146,7 +151,8 @@ pub trait ValueAdapter {
     fn unpack(settings: &[u8], row: Row<'_>, scratch: &mut Self::Scratch, out: &mut Vec<u8>) -> Result<(), Unreadable>;
 }
 
-/// A started value adapter that runs natively. For use in a plugin's tests.
+/// A test harness that runs a value adapter (a plugin that transforms stored values) as native code. It holds the
+/// result of the plugin's `start` function.
 pub struct Opened<A> {
     started: Started,
     adapter: PhantomData<A>,
@@ -171,7 +177,7 @@ impl<A: ValueAdapter> Opened<A> {
         Ok(Self { started, adapter: PhantomData })
     }
 
-    /// Returns the settings and the storage format that the adapter reported when it started.
+    /// Returns the settings and the storage format that the plugin under test returned from its `start` function.
     #[must_use]
     pub fn started(&self) -> &Started {
         &self.started
@@ -201,8 +207,9 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Dummy settings for the storage engine. The plugin interface makes every adapter return such settings, but the node
-/// ignores those of a value adapter. It takes the real settings from the next adapter in its configuration.
+/// Placeholder tuning settings for the storage engine. Plugins that transform values share an interface with plugins
+/// that tune the engine, so they must return such settings too. The node ignores them, and uses those of the next
+/// storage plugin in its configuration.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,
@@ -353,7 +360,8 @@ mod tests {
         }
     }
 
-    /// The test input for encoding one value: (name, value, random bytes). The name consists of the table and the key.
+    /// The test input for one call of a plugin's `pack` function: (table and key, value to encode, random bytes such as
+    /// a nonce).
     type Parts<'a> = (&'a [u8], &'a [u8], &'a [u8]);
 
     fn columns(rows: &[Parts<'_>]) -> wit::Rows {

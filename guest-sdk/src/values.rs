@@ -55,7 +55,8 @@ pub enum Outcome {
     KeepSome(Vec<usize>),
     /// Keep all versions as siblings.
     KeepAll,
-    /// Replace all versions with this value. Its size is limited to the combined size of all values, plus 64 KiB.
+    /// The resolver's decision to replace all conflicting versions with this merged value. The value may be at most 64
+    /// KiB larger than the conflicting values together.
     Merged(Vec<u8>),
 }
 
@@ -66,7 +67,8 @@ pub(crate) trait Source {
     fn read(&self, row: u32, offset: u32, max_len: u32) -> Vec<u8>;
 }
 
-/// Reads values from the host through the `siblings` import.
+/// The source of a conflict's key and sibling values when the plugin runs as WebAssembly. It fetches them from the node
+/// through the imported WIT interface `siblings`.
 struct Host;
 
 impl Source for Host {
@@ -83,7 +85,8 @@ impl Source for Host {
     }
 }
 
-/// Reads values from slices, for native tests.
+/// A test double that gives a resolver the key and the sibling values of a conflict. It holds them in memory, so the
+/// resolver can run natively without a node.
 struct InMemory<'a> {
     key: &'a [u8],
     values: &'a [&'a [u8]],

@@ -6,8 +6,8 @@ use crate::record::{Answer, Version};
 use crate::resolver::{Checker, Resolver, conflict, describe, simpler};
 use crate::shrink::shrink;
 
-/// Searches for a conflict that two resolvers resolve differently. Test values come from the `sample` function of
-/// `first`.
+/// Runs two conflict resolvers on random sets of concurrent versions, and searches for a set on which their results
+/// differ. The `sample` method of the resolver `first` supplies the test values.
 ///
 /// # Errors
 /// The smallest counterexample found.

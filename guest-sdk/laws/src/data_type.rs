@@ -6,7 +6,7 @@ use crate::random::Random;
 use crate::shrink::shrink;
 use std::cell::Cell;
 
-/// A merged state may exceed the combined size of its inputs by this many bytes.
+/// The property tests fail if a merged CRDT state is larger than its two inputs together, plus this many bytes.
 const MERGE_SLACK_BYTES: usize = 1 << 10;
 /// An operation may grow a CRDT state by at most four times the operation's size, plus this many bytes.
 const UPDATE_SLACK_BYTES: usize = 16 << 10;
@@ -14,7 +14,7 @@ const UPDATE_SLACK_BYTES: usize = 16 << 10;
 /// The arguments with which a data type applies one client operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Update<'a> {
-    /// The id of the node that runs the update.
+    /// The id of the node that applies the client's operation to the CRDT.
     pub node: u64,
     /// The node's incarnation, which changes each time the node starts.
     pub incarnation: u64,
@@ -28,7 +28,7 @@ pub struct Update<'a> {
     pub op: &'a [u8],
 }
 
-/// The result of a successful update.
+/// What a CRDT plugin returns when it has applied a client's operation to a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Effect {
     /// The key's state after the operation.
@@ -43,7 +43,7 @@ pub struct Effect {
 /// The inner error is the plugin's rejection of the input.
 type CallResult<T> = Result<Result<T, String>, String>;
 
-/// A data type under test.
+/// The interface through which the property tests call a CRDT plugin.
 pub trait DataType {
     /// Applies an operation to a state.
     ///
@@ -69,7 +69,8 @@ pub trait DataType {
     /// The outer error is a plugin failure. The inner error is the reason why the state is invalid.
     fn validate(&self, life: Life, state: &[u8]) -> CallResult<()>;
 
-    /// Generates a typical operation, or `None` to let the checker generate the operation.
+    /// Generates a realistic client operation on this CRDT, as input for the property tests. If this returns `None`,
+    /// the test harness generates an operation itself.
     ///
     /// # Errors
     /// A description of the plugin failure.
@@ -249,16 +250,16 @@ fn to_u8(index: usize) -> u8 {
 struct Replicas<'a, D> {
     checker: &'a Checker<'a, D>,
     states: Vec<Option<Vec<u8>>>,
-    /// A second state for each replica, built only from the deltas of updates and never from full states. The deltas
-    /// are merged in a different order than the full states.
+    /// For each simulated replica, an extra CRDT state that is built only by merging deltas, never full states. The
+    /// test merges the deltas in a different order than the full states.
     deltas: Vec<Option<Vec<u8>>>,
     counter: u64,
     now: u64,
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Merges a delta into each replica's second state. That state is built only from deltas, and is separate from the
-    /// replica's normal state.
+    /// Merges a CRDT delta into the delta-only state of every simulated replica. The test keeps that extra state to
+    /// check that deltas alone give the same result as merging full states.
     fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {

@@ -20,7 +20,7 @@ pub enum DiskError {
     NotFound,
     /// A file with this name already exists.
     Exists,
-    /// The write exceeds the free space set with [`Disk::limit`].
+    /// The write failed because the simulated disk is full. A test sets the free space with [`Disk::limit`].
     Full,
 }
 

@@ -109,11 +109,12 @@ fn shrink<E: Engine>(
 #[derive(Clone, Debug)]
 enum Step {
     Write(Vec<Change>),
-    /// Writes a batch to a nearly full disk. The number is the disk's free space in bytes.
+    /// A test step that writes a batch to a nearly full disk. The `usize` field is the disk's free space in bytes.
     WriteFull(Vec<Change>, usize),
     Get(u8, Vec<u8>),
     OpenView,
-    /// Reads the oldest open snapshot and closes it.
+    /// A test step that verifies the contents of the storage engine's oldest open snapshot, and then closes the
+    /// snapshot.
     ReadView,
     Maintain,
     Sync,

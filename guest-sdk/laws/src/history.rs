@@ -99,7 +99,8 @@ fn to_u8(number: u64) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-/// A set of simulated replicas that can run a history with writes of type `W`.
+/// A set of simulated replicas on which a test runs a sequence of writes and replication messages. `W` is the type of a
+/// write.
 pub(crate) trait Simulation<W> {
     type Message: Clone;
     type Error;

@@ -22,7 +22,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Returns true if the deadline of the check has passed.
+    /// Returns true if the property test has run past its deadline, `self.until`.
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() >= until)
@@ -60,7 +60,8 @@ pub enum Law {
     Memory,
     /// A resolver's result for a conflict does not depend on the other conflicts in the same call.
     Batch,
-    /// A resolver decides a conflict the same way from its metadata (`by-metadata`) as from its values (`by-value`).
+    /// The property that a resolver's two entry points agree on a conflict. One (`by-metadata`) sees only the versions'
+    /// metadata, and the other (`by-value`) also sees their values.
     Agreement,
     /// Commutativity: `merge(a, b) = merge(b, a)`.
     Order,
@@ -92,7 +93,7 @@ pub enum Law {
     /// A value adapter that has a secret key must detect tampering. It must reject a stored value that was modified, or
     /// that was copied from another record.
     Seal,
-    /// Two compared resolvers give the same result for each conflict.
+    /// The property that two resolvers give the same result for every conflict. `compare_resolvers` tests it.
     Equivalence,
 }
 

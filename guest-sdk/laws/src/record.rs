@@ -111,7 +111,8 @@ impl Record {
         self.seen.extend(&theirs.seen);
     }
 
-    /// Applies a resolver's answer. `conflict` must consist of all versions of this record.
+    /// Updates this record's versions as a conflict resolver has decided in `answer`. `conflict` is the list of
+    /// versions that the resolver was given. That list must contain all versions of this record.
     pub(crate) fn apply(&mut self, conflict: &[Version], answer: &Answer) {
         let rows = self.rows();
         debug_assert_eq!(rows.len(), conflict.len());

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// Number of extra conflicts generated to test batching. The checker puts them before the conflict under test in a
-/// single resolver call. They must not affect the result for that conflict.
+/// Number of unrelated conflicts that the property tests generate for each test case. A resolver gets them in one
+/// batched call, followed by the test case's own conflict. They must not affect the result for that last conflict.
 const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
@@ -26,7 +26,8 @@ pub trait Resolver {
     /// A description of the plugin failure.
     fn by_metadata(&self, life: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String>;
 
-    /// Resolves one conflict by its values. Returns `None` if the resolver uses only metadata.
+    /// Calls the resolver plugin on one set of conflicting versions, and lets it read their values. Returns `None` if
+    /// the plugin decides only by metadata, such as timestamps.
     ///
     /// # Errors
     /// A description of the plugin failure.
@@ -36,10 +37,11 @@ pub trait Resolver {
     fn sees_values(&self) -> bool;
 
     /// Returns true if the resolver runs on reads. Replicas then store all siblings, and never the resolver's result.
-    /// So the result cannot make replicas diverge, and the checker skips its convergence test.
+    /// That result cannot make replicas diverge, so the property tests do not check that replicas converge.
     fn settles_at_read(&self) -> bool;
 
-    /// Generates a typical value, or `None` to let the checker generate the value.
+    /// Generates a realistic stored value for this resolver to work on in the property tests. If this returns `None`,
+    /// the test harness generates a value itself.
     ///
     /// # Errors
     /// A description of the plugin failure.
@@ -60,8 +62,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // The batching check needs unrelated conflicts to send along with the conflict under test. They come from the
-        // seeds that follow this test case's seed, so that one seed reproduces the whole case.
+        // A resolver's result must not depend on the other conflicts in the same call. To test that, take unrelated
+        // conflicts from the next few seeds. This test case's seed is then enough to reproduce the whole case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -227,7 +229,8 @@ impl<'a, R: Resolver> Checker<'a, R> {
     }
 }
 
-/// Returns all versions written in a history as one conflict, sorted by dot.
+/// Returns every version that a generated test scenario writes, sorted by dot. The tests pass this list to a resolver
+/// as one conflict.
 pub(crate) fn conflict(history: &History<Version>) -> Vec<Version> {
     let mut all: Vec<Version> = history.writes().map(|(_, version)| version.clone()).collect();
     all.sort_by_key(Version::dot);
@@ -305,8 +308,8 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     }
     let bytes = u32::try_from(version.value.len()).unwrap_or(u32::MAX);
     if version.size > bytes {
-        // This version only simulates a large value: its `size` field exceeds the value's real length. So shrink the
-        // `size` field instead of the value.
+        // This test record fakes a large value: its `size` field exceeds the value's real length. To minimise the
+        // counterexample, reduce `size` instead of the value.
         let sizes = [bytes, version.size / 2, version.size - version.size / 8].map(|size| size.max(bytes));
         let smaller = sizes.into_iter().filter(|size| *size < version.size);
         return simpler.into_iter().chain(smaller.map(|size| Version { size, ..version.clone() })).collect();

@@ -9,7 +9,8 @@ use std::rc::Rc;
 const MEMORY_BYTES: u64 = 256 << 20;
 /// The size limit of one scan call's result. It is small so that a test's scan needs several calls.
 const PAGE_BYTES: u32 = 200;
-/// The byte budget of a `maintain` call. It is small so that maintenance takes several calls.
+/// Number of bytes that the storage engine under test should move in one maintenance step, such as a compaction step.
+/// It is small so that maintenance takes several steps.
 const SLICE_BYTES: u32 = 400;
 
 /// A key and its value.

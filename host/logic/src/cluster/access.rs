@@ -25,7 +25,8 @@ pub enum Mode {
     /// Access control is off: nodes serve every client.
     #[default]
     Off,
-    /// Nodes serve every client, but record the requests that enforced access control would refuse.
+    /// The dry-run mode of access control. Nodes serve a request even if its user lacks the required permission, but
+    /// they record such requests.
     Trial,
     /// Nodes refuse a request unless its user has the required right.
     On,
@@ -88,7 +89,7 @@ pub struct ApiToken {
 /// The identity that a client has proven by authenticating.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Credential {
-    /// The client has the cluster key.
+    /// The credential of a client that knows the cluster key, the secret that all nodes share.
     Root,
     /// The client has the private key of a user's certificate.
     Certificate {

@@ -26,17 +26,20 @@ pub struct BootIds {
     /// The cluster epoch stored in the data directory when the node last stopped. Runs in which the node failed to join
     /// or rejoin the cluster don't count. An outdated copy of the directory has a lower epoch.
     pub epoch: Epoch,
-    /// The random ids (boot ids) of the node's starts after its last recorded join or rejoin, including the current
-    /// start. An empty list turns off the check for an outdated data directory.
+    /// One random id (boot id) for each start of the node since the last join or rejoin that its data directory
+    /// records. The current start is included. If the cluster last accepted one of these starts, the directory is up to
+    /// date. An empty list turns off the check for an outdated directory.
     pub since: Vec<u128>,
 }
 
 impl BootIds {
-    /// Whether the data directory is up to date, and not a restored copy.
+    /// Returns true if the node's data directory is up to date, and not a restored copy.
     ///
-    /// Both arguments come from the cluster state. `boot_id` is the id of the node's last accepted start, which the
-    /// directory must contain. `drained` is the last epoch whose writes the node has reported as finished. The node
-    /// must have reached epoch `drained + 2` to send that report. So a directory with a lower epoch is an old copy.
+    /// Both arguments come from the cluster state:
+    ///
+    /// - `boot_id` is the random id that the node drew when it last joined or rejoined. The directory must contain it.
+    /// - `drained` is the last epoch whose writes the node has reported as finished. A node reports that only once it
+    ///   is two epochs further. So a directory with an epoch below `drained + 2` is an old copy.
     fn is_up_to_date(&self, boot_id: u128, drained: Epoch) -> bool {
         let holds = drained.0 == 0 || self.epoch.0 >= drained.0 + 2;
         self.since.is_empty() || self.since.contains(&boot_id) || self.admitted == Some(boot_id) && holds

@@ -8,7 +8,8 @@
 //!
 //! 1. *Moving*: writes need a quorum in both rings. Reads of a partition use the old ring until all its new owners
 //!    report that they have fetched it (the cutover).
-//! 2. *Closing*: no more partitions are cut over. The old owners report that they have applied the last cutover.
+//! 2. *Closing*: the data transfer has finished or was aborted. The old owners confirm that they know which partitions
+//!    are now read from the new owners.
 //! 3. *Ended*: only one ring is in force.
 
 use super::{Copies, MEMBERS_MAX, Member, MemberState, Refusal, State, check_zone};
@@ -28,7 +29,7 @@ pub const REMOVED_MAX: usize = 65_536;
 pub enum ChangeRequest {
     /// Accepts a joining member, so that it gets its share of the data. For a leaving member, cancels the departure.
     Accept { node: NodeId },
-    /// Lets a member transfer its data to other nodes, and leave.
+    /// A request to decommission a member. The member transfers its data to other nodes, and then leaves the cluster.
     Leave {
         node: NodeId,
         /// Whether the operator has confirmed that the member is dead, so that the cluster does not wait for its data.
@@ -66,23 +67,25 @@ pub struct Change {
     pub began: Epoch,
     /// The ring after the change.
     pub next: Ring,
-    /// The new N, R and W of the keyspaces whose replication settings are changing. Empty if the ring is changing.
+    /// The new N, R and W of each keyspace whose replication settings are changing. The cluster never changes the ring
+    /// and these settings at the same time, so this map is empty during a ring change.
     pub copies: BTreeMap<KeyspaceId, Copies>,
     /// For each moving partition, the owners that still have to fetch its data. If a partition is absent from this map,
     /// reads already go to its new owners.
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
     /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
-    /// The epoch in which reads of the last moving partitions switched to their new owners. From then on, owners refuse
-    /// reads from coordinators with an older epoch, which might still route to the old owners.
+    /// The epoch in which the data transfer ended, and reads finished switching to the new owners. `None` until then.
+    /// From that epoch on, owners refuse reads from coordinators with an older epoch, which might still route to the
+    /// old owners.
     pub closing: Option<Epoch>,
-    /// The members that are known not to serve reads of the partitions that they have handed over. A member is added
-    /// when it confirms that reads have switched to the new owners. Members that were declared dead before the change
-    /// began are in the set from the start.
+    /// The members that have stopped serving reads of the partitions that they hand over in this ring or replication
+    /// change. A member is added when it confirms that reads have switched to the new owners. Members that were already
+    /// declared dead when the handover began are in the set from the start.
     pub seen: BTreeSet<NodeId>,
 }
 
-/// A former member.
+/// What the cluster remembers about a node that has been removed from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Removed {
     /// Id of the removed node's data directory. No node can rejoin the cluster with that directory.
@@ -140,8 +143,9 @@ impl State {
         all
     }
 
-    /// Whether `node` is among the first `n` owners of `partition`, in the current or the next ring. For a keyspace,
-    /// pass [`Self::copies_max`] as `n`.
+    /// Returns true if `node` is among the first `n` owners of `partition`, in the current or the next ring. To check
+    /// one keyspace, get `n` from [`Self::copies_max`]. It gives the keyspace's N, or the larger of the old and new N
+    /// while N is changing.
     #[must_use]
     pub fn holds(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, n));
@@ -164,10 +168,11 @@ impl State {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
-    /// Number of owners per partition in the next ring. It is the current number or the largest requested N, whichever
-    /// is higher, but at most the number of members that are up.
+    /// Returns the length of each partition's preference list in the next ring. A keyspace uses the first N nodes of
+    /// that list. The length stays as it is, unless an operator has requested a larger N for a keyspace. It never
+    /// exceeds the number of members that are up.
     ///
-    /// Adding members does not raise this number, because that would move data even in keyspaces with a small N.
+    /// Adding members does not lengthen the lists, because that would move data even in keyspaces with a small N.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
@@ -454,9 +459,9 @@ impl State {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // A dead owner will never fetch its partitions, so stop waiting for it. Keep waiting for an owner that
-                // is about to leave the cluster. This change only alters N, R or W, so that node is still an owner
-                // afterwards.
+                // A keyspace's N, R or W is changing, and the ring stays the same. Stop waiting for dead nodes, because
+                // they will never fetch their new partitions. Keep waiting for leaving nodes, because they will still
+                // own their new partitions when the new N, R and W take effect.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -483,9 +488,9 @@ impl State {
         }
     }
 
-    /// Whether the running ring or replication change can end safely. An old owner keeps serving reads until it learns
-    /// that reads have switched to the new owners. The change can end once fewer than R of a partition's old owners may
-    /// still be serving reads. That is too few for a read quorum (`docs/design/membership.md`).
+    /// Returns true if the ring change or replication change in progress can end safely. An old owner keeps serving
+    /// reads until it learns that reads have switched to the new owners. Ending is safe when the uninformed old owners
+    /// can no longer form a read quorum: each partition has fewer than R of them (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -496,9 +501,10 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // An old owner may serve stale reads until it confirms that reads have switched to the new owners. This
-                // holds even if the operator has declared it dead, since it might still be running. But if only dead
-                // owners have yet to confirm, waiting would never end. In that case, trust the operator.
+                // Wait for old owners to confirm that reads have switched to the new owners, because until then they
+                // may serve stale reads. An owner that the operator has declared dead counts too, since it might still
+                // be running. But if only such owners are left, waiting would never end. Then assume that they really
+                // are dead.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

@@ -27,8 +27,8 @@ impl Keyspace {
 }
 
 impl State {
-    /// A keyspace's N, R and W before and after the running replication change. The two results are equal if the
-    /// keyspace's settings are not changing.
+    /// Returns a pair: a keyspace's N, R and W before the replication change in progress, and after it. Both halves are
+    /// equal if the keyspace's settings are not changing.
     #[must_use]
     pub fn copies(&self, id: KeyspaceId) -> Option<(Copies, Copies)> {
         let now = self.keyspaces.get(&id)?.copies();
@@ -217,8 +217,8 @@ impl State {
         // Advance by two, because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Members that are already declared dead need not confirm this change. A node that has applied this log entry
-        // has also applied the earlier entries that declared them dead, so it ignores those members.
+        // Members that are already declared dead need not confirm the new N, R and W. Raft entries apply in order, so
+        // any node that knows the new settings also knows that those members are dead, and ignores them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);
@@ -229,7 +229,8 @@ impl State {
         self.check_progress();
     }
 
-    /// The nodes that must fetch each partition in the running change, for any keyspace.
+    /// Returns, for each partition, the nodes that must fetch its data during the ring or replication change in
+    /// progress. A node is listed if it needs the data of at least one keyspace.
     fn all_gainers(&self, old: &Ring) -> BTreeMap<PartitionId, Vec<NodeId>> {
         let copies: BTreeSet<(Copies, Copies)> = self.keyspaces.keys().filter_map(|id| self.copies(*id)).collect();
         let mut gains: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();

@@ -38,8 +38,9 @@ pub struct Watermark {
 }
 
 impl Watermark {
-    /// Whether this GC watermark has passed a tombstone with the given epoch and timestamp. If so, the watermark has
-    /// also passed every version that the tombstone deletes.
+    /// Returns true if a tombstone is old enough for GC: neither its `epoch` (the cluster configuration version at its
+    /// write) nor its timestamp `written` exceeds this watermark's. The same then holds for every version that the
+    /// tombstone deletes.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -49,19 +50,20 @@ impl Watermark {
 /// The progress of tombstone GC in the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GcState {
-    /// Each member's latest reports to tombstone GC, oldest first. A report names an epoch up to which the member has
-    /// no write or hint pending.
+    /// Each member's latest progress reports to tombstone GC, oldest first. A report names an epoch (a version of the
+    /// cluster configuration). The member has finished all writes and hints that began in that epoch or earlier.
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// For each epoch, the highest tombstone timestamp that GC may collect once a partition's GC watermark reaches that
-    /// epoch. An entry is removed when no partition's watermark is at its epoch or can still advance to it.
+    /// Maps an epoch (a version of the cluster configuration) to a timestamp. When GC collects a partition's tombstones
+    /// up to that epoch, it collects none with a higher timestamp. An entry is removed when no partition can need it.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
     /// For each partition, the epoch up to which each owner has reported being in sync with the other owners. An entry
     /// is removed once the partition's GC watermark reaches its epoch.
     confirmed: BTreeMap<PartitionId, BTreeMap<NodeId, Epoch>>,
-    /// The nodes that may store data of a partition without owning it.
+    /// For each moved partition, the old and new owners that have not yet reported deleting the data that they do not
+    /// own. These nodes might still have stale copies.
     leftovers: BTreeMap<PartitionId, BTreeSet<NodeId>>,
 }
 
@@ -73,16 +75,19 @@ pub enum Awaited {
     Drained(Vec<NodeId>),
     /// The partition is moving, so tombstone GC waits for the ring or replication change to end.
     Change,
-    /// Tombstone GC is waiting for these nodes, which owned the partition before or after it moved. Each must report
-    /// that it has deleted its copies of the partitions that it does not own.
+    /// The partition has moved, and these old or new owners might still have stale copies. Tombstone GC waits until
+    /// each of these nodes reports that it stores only data that it owns.
     Leftovers(Vec<NodeId>),
     /// Owners that have not yet reported that they are in sync with the other owners of the partition.
     Owners(Vec<NodeId>),
 }
 
 impl State {
-    /// The latest epoch whose writes and hints have finished on all members, with its timestamp limit. This is the
-    /// upper bound for every partition's GC watermark. Owners refuse delayed writes from this epoch or earlier.
+    /// Returns the furthest point that tombstone GC may reach in any partition, as an epoch and a timestamp.
+    ///
+    /// Each write carries the epoch (version of the cluster configuration) in which it began. No member has a write or
+    /// hint pending from the returned epoch or earlier, and owners refuse delayed copies of such writes. Writes from
+    /// later epochs have higher timestamps than the returned one.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -101,20 +106,23 @@ impl State {
         self.gc.drained.get(&node).and_then(|reports| reports.last()).copied().unwrap_or_default()
     }
 
-    /// The epoch up to which the owner `node` has all records of the partition, according to its latest report.
+    /// Returns the latest epoch (version of the cluster configuration) for which `node` has reported the partition as
+    /// in sync. The node has every write to the partition that the other owners accepted in that epoch or earlier.
     #[must_use]
     pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
         let ahead = self.gc.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
         ahead.unwrap_or_else(|| self.watermark(partition).epoch)
     }
 
-    /// Whether tombstone GC still accepts owners' reports that they are in sync up to `epoch`.
+    /// Returns true if tombstone GC accepts a report that a partition's owners have the same writes from `epoch` and
+    /// earlier. GC accepts such reports only for epochs whose writes have finished, and forgets old epochs over time.
     #[must_use]
     pub fn knows_closing(&self, epoch: Epoch) -> bool {
         self.gc.clocks.contains_key(&epoch)
     }
 
-    /// The nodes that may store data of a partition without owning it.
+    /// Returns the old and new owners of a moved partition that have not yet reported deleting the data that they do
+    /// not own. These nodes might still have stale copies.
     pub fn leftovers(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         self.gc.leftovers.get(&partition).into_iter().flatten().copied()
     }
@@ -124,7 +132,8 @@ impl State {
         &self.gc.leftovers
     }
 
-    /// Whether tombstone GC waits for `node` to delete data that it does not own.
+    /// Returns true if `node` might still have copies of moved partitions that it does not own. Tombstone GC waits
+    /// until the node has deleted them, because a stale copy could bring deleted values back.
     #[must_use]
     pub fn is_leftover(&self, node: NodeId) -> bool {
         self.gc.leftovers.values().any(|nodes| nodes.contains(&node))
@@ -168,8 +177,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// The living members that tombstone GC is waiting for. GC can move on to the next epoch once each of them reports
-    /// that its writes and hints from that epoch have finished.
+    /// Returns the living members that hold up tombstone GC. GC has reached some epoch, and these members have not yet
+    /// reported that they have finished the writes and hints of any later epoch.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -178,8 +187,8 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // Refuse a report that was sent before the node restarted. The report promises tombstone GC that the node will
-        // assign only timestamps above a given value. After a restart, that promise may not hold.
+        // Refuse a GC progress report that `node` sent before it restarted. Such a report contains a lower bound for
+        // the timestamps of the sender's future writes. After a restart, that bound may not hold.
         if member.state == MemberState::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -303,9 +312,9 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Find a timestamp that is lower than those of all writes after `epoch`. Each member's report gives such a
-        // bound for that member's writes, so take the minimum. Ignore reports about later epochs, because their bounds
-        // may be too high.
+        // Find a lower bound for the timestamps of all writes in epochs later than `epoch`. When a member reports that
+        // it has finished an epoch's writes, it includes such a bound for its own later writes. Take the minimum over
+        // the members. Ignore reports about later epochs, because their bounds may be too high.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

@@ -52,7 +52,8 @@ pub struct GossipSettings {
     pub probe_timeout_ms: u64,
     /// Time that a suspected member has to refute the suspicion, in milliseconds. At least the probe period.
     pub suspicion_ms: u64,
-    /// Interval at which updates are gossiped in addition to the probes, in milliseconds.
+    /// Interval between gossip rounds, in milliseconds. Each round spreads membership updates, which also travel
+    /// piggybacked on the failure detector's probes.
     pub gossip_period_ms: u64,
     /// Interval between attempts to contact members that seem dead, in milliseconds.
     pub announce_period_ms: u64,
@@ -97,7 +98,8 @@ impl GossipSettings {
             num_indirect_probes: fanout.saturating_add(EXTRA_PROBERS),
             max_transmissions: const { NonZeroU8::new(10).expect("10 is not 0") },
             suspect_to_down_after: Duration::from_millis(self.suspicion_ms),
-            // The SWIM library must never remove a member by itself. Only `Membership::roster` removes members.
+            // The SWIM library must never remove a member by itself. Members are removed only when the caller passes a
+            // new member list to `Membership::roster`.
             remove_down_after: None,
             max_packet_size: const { NonZeroUsize::new(DATAGRAM_BYTES_MAX).expect("the limit is not 0") },
             notify_down_members: true,
@@ -120,7 +122,8 @@ pub enum Dropped {
     /// The datagram was sent before its sender's latest restart, so it has an outdated incarnation.
     #[error("its sender has restarted since")]
     Stale,
-    /// The sender has restarted, but this node has not yet applied the Raft log entry that records the restart.
+    /// The gossip datagram was dropped because its sender has restarted, and this node has not yet applied the Raft log
+    /// entry that records the restart.
     #[error("its sender's incarnation is not in our epoch log yet")]
     Ahead,
     /// The datagram is addressed to another node, or to another run of this node. It was replayed or misrouted.
@@ -376,8 +379,9 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// Returns the highest value that `datagram` claims for this node's rejoin counter (`renewal`). Ignores claims
-    /// about earlier incarnations. A node increments the counter to rejoin after gossip has wrongly declared it down.
+    /// Returns the highest `renewal` that `datagram` mentions for this node. `renewal` counts how often the node has
+    /// rejoined gossip after being wrongly declared down. The count starts over at each restart, so values from before
+    /// the last restart are ignored.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -467,8 +471,9 @@ impl Membership {
     }
 }
 
-/// Whether a SWIM identity is valid. It must name a member with its current incarnation, and its count of gossip
-/// rejoins must not exceed [`RENEWALS_MAX`].
+/// Returns true if a SWIM identity names a member with its current incarnation, and has a plausible `renewal` counter
+/// (at most [`RENEWALS_MAX`]). The incarnation rises when the node restarts. `renewal` rises when the running node
+/// rejoins gossip after being wrongly declared down.
 fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of events in the history that `mks epoch` shows. The oldest event is evicted first.
 pub const HISTORY_MAX: usize = 256;
 
-/// The history text for a periodic advance of the epoch. It must never change, because [`State::periods_since`]
-/// searches stored events for it.
+/// The description that `mks epoch` shows when a timer has advanced the epoch, which lets tombstone GC make progress.
+/// This text must never change, because [`State::periods_since`] searches stored events for it.
 const PERIODIC: &str = "periodic change of the epoch";
 
 /// One configuration change in the cluster's history.
@@ -60,7 +60,8 @@ impl<'a> Signed<'a> {
 }
 
 impl Entry {
-    /// Adds the author and the time (Unix milliseconds) to the entry, unless it has them already.
+    /// Wraps this Raft log entry with the name of the user or node that requested it, and the time of the request (Unix
+    /// milliseconds). Returns an already wrapped entry unchanged.
     #[must_use]
     pub fn signed(self, who: impl Into<String>, at_ms: u64) -> Self {
         match self {
@@ -122,9 +123,10 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Estimates the time since `epoch`, counted in periods of the timer that regularly advances the epoch. The count
-    /// comes from the timer's events in the cluster's history. If old events have been evicted, each epoch before the
-    /// oldest remaining event counts as one period.
+    /// Estimates the age of `epoch`, in ticks of the timer that periodically advances the cluster's epoch.
+    ///
+    /// The ticks are counted in `self.history`, which keeps only the latest configuration changes. Each epoch too old
+    /// to be listed there counts as one tick.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -137,9 +139,9 @@ impl State {
     /// the node that proposed the log entry. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // Find the history event for the node's departure. The removal advanced the epoch, so the event has the epoch
-        // stored in `removed` plus one. For a node that was declared dead, this may find the next event instead, whose
-        // time is still an upper bound.
+        // Find the event that records the node's departure. `removed` stores the epoch just before the departure, so
+        // add one. A dead node's removal does not itself advance the epoch, so for such a node this may find the
+        // following event. That event's time is still an upper bound for the departure time.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is
@@ -147,7 +149,8 @@ impl State {
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 
-    /// Returns the text that the command `mks epoch` would print for an operator's log entry.
+    /// Returns a one-line description of the Raft log entry `entry`, as `mks epoch` would print it in the list of
+    /// configuration changes.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
         entry.history_text(self.epoch, self.epoch).or_else(|| self.plugin_history_text(entry))
@@ -182,8 +185,8 @@ impl State {
 }
 
 impl State {
-    /// Adds an event for a plugin-related log entry to the cluster's history. Also marks a plugin as usable by
-    /// keyspaces, if all living members now have it.
+    /// Adds the description of a plugin-related Raft entry to the list of recent configuration changes. Then checks all
+    /// installed plugins: each one that every living member has now fetched becomes usable by keyspaces.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             push_event(&mut self.history, self.epoch, signed, what);

@@ -1,14 +1,16 @@
-//! Computes *horizons*: cluster-wide limits up to which owners may delete expired values, and the tombstones of causal
-//! keyspaces.
+//! Computes *horizons*. A [`Horizon`] is a pair of cluster-wide cutoffs for GC: a wall clock time and an epoch (a
+//! version of the cluster configuration).
 //!
 //! Ordinary tombstone GC uses a watermark: an epoch such that no write from it or before it can still reach an owner.
 //! Two cases need more than that:
 //!
-//! - Expired values. All owners must agree on which values have expired, so an owner can't use its own clock.
-//! - Causal keyspaces. A write may be retried in a later epoch, with a new timestamp but the same dot. So a version
-//!   that a tombstone supersedes can still arrive after the watermark has passed the tombstone.
+//! - Expired values. All owners must agree on which values have expired, so an owner can't use its own clock. It uses
+//!   the horizon's time instead.
+//! - Keyspaces with causal versioning. A write may be retried in a later epoch, with a new timestamp but the same dot.
+//!   So a version that a tombstone supersedes can still arrive after the watermark has passed the tombstone. The
+//!   horizon's epoch lags behind the watermark until those retries have finished.
 //!
-//! Each epoch gets a [`Horizon`] once all members have finished its writes and hints. See `docs/design/tombstones.md`.
+//! Each epoch gets a horizon once all members have finished its writes and hints. See `docs/design/tombstones.md`.
 
 use super::{PURGE_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
@@ -16,37 +18,43 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use serde::{Deserialize, Serialize};
 
-/// The limits up to which tombstone GC may delete expired values and the tombstones of causal keyspaces. Each epoch
-/// gets its own limits, which apply once a partition's GC watermark reaches that epoch.
+/// Two cutoffs for GC: a wall clock time for deleting expired values, and an epoch for deleting tombstones in keyspaces
+/// with causal versioning. GC computes one such pair per epoch (version of the cluster configuration). A partition uses
+/// the pair once its owners are in sync up to that epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizon {
     /// GC may treat a value as expired if its expiry time is at or before this Unix time, in milliseconds. It is the
     /// earliest wall clock time that the members have reported, rounded down to a whole second.
     ///
-    /// This time may go backwards from one epoch to the next. If it could not, clocks that were once set far ahead
-    /// would keep making values expire early, even after the clocks were corrected.
+    /// This time may go backwards from one epoch to the next. That way, values stop expiring early once clocks that ran
+    /// far ahead are corrected.
     pub expired_ms: u64,
-    /// The last epoch whose tombstones GC may delete in causal keyspaces. All writes that those tombstones supersede
-    /// have finished, including their retries.
+    /// In keyspaces with causal versioning, GC may delete tombstones that were written in this epoch (version of the
+    /// cluster configuration) or earlier. All writes that those tombstones supersede have finished, including their
+    /// retries.
     pub causal: Epoch,
 }
 
-/// What tombstone GC records about a closed epoch. An epoch is closed once all members have finished its writes.
+/// GC's record of one epoch (version of the cluster configuration) in which all writes have finished. It says when GC
+/// learned that, and holds the resulting cutoffs for deleting expired values and tombstones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Closing {
-    /// The cluster's current epoch at the moment when GC found that all writes of the closed epoch had finished.
+    /// The epoch that the cluster had reached when GC learned that all writes had finished in the older epoch that this
+    /// record describes.
     during: Epoch,
-    /// The latest epoch whose writes were all known to have finished by the end of the epoch that this struct
-    /// describes.
+    /// How far GC had got when the described epoch ended: all writes from the epoch `previous` and earlier were then
+    /// known to have finished.
     previous: Epoch,
     horizon: Horizon,
 }
 
-/// For each epoch, the limits up to which GC may delete expired values and the tombstones of causal keyspaces. Also
-/// holds each member's last reported wall clock time, which is an input to the next limits.
+/// The GC cutoffs of recent epochs. Each epoch has a wall clock time up to which values count as expired, and a cutoff
+/// epoch for tombstones in keyspaces with causal versioning. Also holds each member's last reported wall clock time,
+/// from which GC computes the next expiry cutoff.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizons {
-    /// The first epoch for which tombstone GC computed deletion limits (a [`Horizon`]). Zero if there is none yet.
+    /// The first epoch ever for which GC computed cutoffs for expired values and causal tombstones (a [`Horizon`]).
+    /// Zero if there is none yet.
     first: Epoch,
     /// The wall clock that each member last reported, in Unix milliseconds.
     walls: BTreeMap<NodeId, u64>,
@@ -54,16 +62,19 @@ pub struct Horizons {
 }
 
 impl State {
-    /// The limits up to which GC may delete expired values, and the tombstones of causal keyspaces. A partition may use
-    /// these limits once its GC watermark reaches the epoch `closed`. `None` if GC processed that epoch before the
-    /// cluster reached the feature level [`PURGE_LEVEL`].
+    /// Returns two cutoffs for GC: a wall clock time for expired values, and an epoch for tombstones in keyspaces with
+    /// causal versioning. They apply to a partition whose owners are in sync up to the epoch `closed`.
+    ///
+    /// Returns `None` if GC has no cutoffs for that epoch. GC computes them only from the feature level [`PURGE_LEVEL`]
+    /// on.
     #[must_use]
     pub fn horizon(&self, closed: Epoch) -> Option<Horizon> {
         self.horizons.closings.get(&closed).map(|closing| closing.horizon)
     }
 
-    /// Whether GC has ever computed deletion limits (a [`Horizon`]) for the epoch `closed`, even if it has since
-    /// discarded them. False for epochs that GC processed before the cluster reached the feature level [`PURGE_LEVEL`].
+    /// Returns true if GC was already computing cutoffs for expired values and causal tombstones (a [`Horizon`]) when
+    /// it reached the epoch `closed`. The cutoffs may have been discarded since. GC starts computing them once all
+    /// members support that feature ([`PURGE_LEVEL`]).
     #[must_use]
     pub fn had_horizon(&self, closed: Epoch) -> bool {
         self.horizons.first > Epoch(0) && closed >= self.horizons.first
@@ -80,15 +91,16 @@ impl State {
         self.horizons.walls.insert(node, wall_ms);
     }
 
-    /// Computes the limits ([`Horizon`]) up to which GC may delete data, now that the epoch `closed` is closed. An
-    /// epoch is *closed* once all its writes have finished.
+    /// Computes GC's cutoffs ([`Horizon`]) once all writes of the epoch `closed` have finished: a wall clock time for
+    /// expired values, and an epoch for tombstones in keyspaces with causal versioning.
     ///
-    /// In a causal keyspace, GC keeps a tombstone until no version that it supersedes can still arrive. For a tombstone
-    /// from epoch `a`, three epochs must be closed:
+    /// GC must keep such a tombstone until no version that it supersedes can still arrive. So GC waits three times.
+    /// Each wait lasts until all writes of one epoch have finished:
     ///
-    /// 1. Epoch `a`. Call the epoch in which this happens `b`. Every superseded write began in `b` or earlier.
-    /// 2. Epoch `b`. Call the epoch in which this happens `c`. The superseded writes have now finished.
-    /// 3. Epoch `c`, because retries of those writes may have created versions as late as `c`.
+    /// 1. The tombstone's epoch. After this wait, every write that the tombstone supersedes has begun.
+    /// 2. The epoch in which the first wait ended. After this wait, the superseded writes have finished.
+    /// 3. The epoch in which the second wait ended. The superseded writes may have been retried until then, and a retry
+    ///    creates a version in the epoch in which it runs.
     pub(super) fn add_horizon(&mut self, closed: Epoch) {
         if self.level < PURGE_LEVEL {
             return;

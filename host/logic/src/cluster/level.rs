@@ -20,8 +20,11 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 pub const LEVEL: u32 = 4;
 
-/// From this feature level on, GC also purges expired values, and purges tombstones in keyspaces other than
-/// last-write-wins. Clients can then also delete or replace a CRDT value, or give it a TTL.
+/// The feature level (cluster-wide compatibility version) that enables the following:
+///
+/// - GC purges expired values.
+/// - GC purges tombstones in more keyspaces than just the last-write-wins ones.
+/// - Clients can delete or replace a CRDT value, or give it a TTL.
 pub const PURGE_LEVEL: u32 = 4;
 
 /// From this feature level on, the name of a dropped keyspace stays reserved until every member has applied the drop.
@@ -39,7 +42,8 @@ pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 /// From this feature level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;
 
-/// From this feature level on, the first quarantine of a plugin that failed too often is temporary.
+/// The feature level (cluster-wide compatibility version) that enables temporary quarantines. From this level on, a
+/// plugin that fails too often is disabled only for a while the first time.
 pub const PAUSE_LEVEL: u32 = 1;
 
 /// From this feature level on, a node may rely on its peers to support paged range reads and scans

@@ -98,10 +98,11 @@ pub struct State {
     pub change: Option<Change>,
     /// Number of ring or replication changes that have begun.
     pub changes: u64,
-    /// Counts the requests for a new ring, such as accepted [`ChangeRequest`]s.
+    /// A counter that rises whenever the ring must be recomputed: after an accepted [`ChangeRequest`], an aborted ring
+    /// change, or a request for a larger N than the ring supports.
     pub requested_changes: u64,
-    /// The value that [`Self::requested_changes`] had when the latest ring was computed. If that counter is now higher,
-    /// the ring is outdated and a new one must be computed.
+    /// Number of requests for a new ring that the latest computed ring takes into account. If the total number of
+    /// requests ([`Self::requested_changes`]) is higher, a new ring must be computed.
     pub planned_changes: u64,
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
@@ -137,8 +138,8 @@ pub struct State {
     pub access: Access,
     /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
-    /// The limits up to which GC may delete expired values, and the tombstones of causal keyspaces. Unused until the
-    /// cluster reaches the feature level [`PURGE_LEVEL`].
+    /// GC's cutoff times for expired values, and its cutoff epochs for tombstones in keyspaces with causal versioning.
+    /// Unused until the cluster reaches the feature level [`PURGE_LEVEL`].
     pub horizons: Horizons,
 }
 
@@ -186,7 +187,8 @@ pub enum Entry {
     CreateKeyspace { keyspace: Keyspace },
     /// Replaces the definition of the keyspace with this name. A new N takes effect after the data has moved.
     AlterKeyspace { keyspace: Keyspace },
-    /// Begins the next epoch without a change of the configuration. Proposed periodically.
+    /// A periodic Raft entry that only increments the epoch (the configuration's version number). Tombstone GC works
+    /// epoch by epoch, so it needs new epochs even when the configuration does not change.
     Advance,
     /// An operator requests a membership change.
     Change {
@@ -203,7 +205,8 @@ pub enum Entry {
         requested_changes: u64,
         ring: Ring,
     },
-    /// A new owner has fetched these partitions. Reads of a partition switch over when all its new owners have it.
+    /// A new owner's report that it has fetched these partitions. Reads of a partition switch from the old owners to
+    /// the new ones once all new owners have reported it.
     Hold {
         /// The ring or replication change that this report belongs to ([`Change::id`]).
         change: u64,
@@ -218,8 +221,8 @@ pub enum Entry {
     },
     /// Removes a leaving member that owns no partition and has transferred all its data.
     Left { node: NodeId },
-    /// Wraps a log entry with its author and time, for `mks epoch`. Do not rename this variant: the deserializer in
-    /// `plain.rs` finds it by name.
+    /// Wraps a log entry with its author and time, which the command `mks epoch` shows in its list of configuration
+    /// changes. Do not rename this variant: the deserializer in `plain.rs` finds it by name.
     Signed {
         /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
         who: String,
@@ -232,7 +235,7 @@ pub enum Entry {
     /// A member has received and validated a plugin upload. All other members must fetch the plugin.
     InstallPlugin {
         plugin: ResolverHash,
-        /// The member that received the upload.
+        /// The member to which the operator uploaded the plugin.
         node: NodeId,
         /// The name that the plugin declares.
         name: String,
@@ -266,8 +269,8 @@ pub enum Entry {
         /// up to that epoch. All its writes in later epochs get timestamps above that timestamp.
         watermark: Watermark,
     },
-    /// An owner reports to tombstone GC that it is in sync with the other owners of these partitions. It has all their
-    /// records up to the epoch `closed`.
+    /// An owner's report to tombstone GC that it is in sync with the other owners of these partitions. It has every
+    /// write that they accepted while the configuration's version (the epoch) was at most `closed`.
     Confirm {
         node: NodeId,
         /// The owners have the same records up to this epoch. Before they compared their data, they had stopped
@@ -279,11 +282,11 @@ pub enum Entry {
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
     },
-    /// A node has deleted its data of all partitions that it does not own.
+    /// A node's report to tombstone GC that it has deleted its copies of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// How many ring and replication changes ([`State::changes`]) had begun when the node searched for data that it
-        /// does not own. If another change has begun since, the report is outdated and is refused.
+        /// How many ring and replication changes ([`State::changes`]) had begun when the node looked for stale
+        /// partition copies to delete. A later change may leave new stale copies, so this entry is then refused.
         changes: u64,
     },
     /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
@@ -296,7 +299,7 @@ pub enum Entry {
         /// keyspace's conflicts, but its results are not applied.
         on: bool,
     },
-    /// Begins the transition of keyspaces to their requested N, R and W ([`State::wanted`]). The leader proposes it.
+    /// The leader's Raft entry that starts moving keyspaces to their requested N, R and W ([`State::wanted`]).
     BeginCopies {
         /// Number of ring or replication changes ([`State::changes`]) when the leader made this entry. The entry is
         /// refused if another change has begun since.
@@ -306,16 +309,16 @@ pub enum Entry {
     /// run.
     AlterPlanned {
         keyspace: Keyspace,
-        /// The epoch of the operator's dry run. The request is refused if the epoch has changed since.
+        /// The epoch in which the operator previewed this keyspace change. The change is refused if the epoch has
+        /// advanced.
         seen: Epoch,
     },
-    // Add new variants only at the end of this enum. Propose a new entry only once the feature level allows it.
-    /// Raises the cluster's feature level. The leader first asks each member which level it supports. The entry is
-    /// refused if a member has joined or restarted since then.
+    /// The leader's request to raise the cluster's feature level. The leader first asks each member which level it
+    /// supports. The request is refused if a member has joined or restarted since then.
     Level {
         level: u32,
-        /// The members that support the new feature level, each with its boot id. The boot id changes when a member
-        /// restarts, possibly with another release.
+        /// The members that told the leader that they support `level`, each with the random id of its running process.
+        /// A different id shows that the member has restarted since, possibly with an older release.
         members: BTreeMap<NodeId, u128>,
     },
     /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
@@ -326,8 +329,8 @@ pub enum Entry {
         /// since.
         seen: Option<Epoch>,
     },
-    /// Quarantines a plugin that failed too often. The first quarantine of a plugin is temporary. Once the cluster has
-    /// the feature level [`PAUSE_LEVEL`], nodes propose this entry instead of [`Entry::QuarantinePlugin`].
+    /// A request to disable a plugin that failed too often. Unlike [`Entry::QuarantinePlugin`], it disables the plugin
+    /// only temporarily the first time. Nodes use it once all members support it (feature level [`PAUSE_LEVEL`]).
     PausePlugin {
         plugin: ResolverHash,
         /// The member on which the plugin failed.
@@ -338,18 +341,18 @@ pub enum Entry {
     /// Ends the temporary quarantine of a plugin when its time is up.
     ResumePlugin {
         plugin: ResolverHash,
-        /// The epoch in which the quarantine began.
+        /// The epoch in which the plugin was temporarily disabled for failing too often.
         since: Epoch,
     },
-    /// Changes users, roles or tokens. Requires [`ACCESS_LEVEL`].
+    /// A request to change users, roles or tokens. The cluster must have reached the feature level [`ACCESS_LEVEL`].
     Access {
         /// The credential of the change's author. When the entry is applied, the author must still be allowed to manage
         /// users.
         author: Credential,
         change: Box<AccessChange>,
     },
-    /// A member reports that it has durably applied all keyspace drops up to an epoch. This entry requires the feature
-    /// level [`HELD_NAMES_LEVEL`].
+    /// A member's report that it has durably applied all keyspace drops up to an epoch. A dropped keyspace's name stays
+    /// reserved until all members have reported the drop. Requires the feature level [`HELD_NAMES_LEVEL`].
     DropsApplied {
         node: NodeId,
         /// The epoch of the latest keyspace drop that the member has applied.
@@ -364,6 +367,7 @@ pub enum Entry {
         /// A reading of the member's wall clock, in Unix milliseconds.
         wall_ms: u64,
     },
+    // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 
 /// The result of an applied entry, for its proposer.
@@ -513,7 +517,8 @@ impl State {
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
                 self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }
-            // `apply` has already removed one `Signed` wrapper, so this is a nested wrapper, which is invalid.
+            // An `Entry::Signed` wraps another log entry with its author and time. `State::apply` has already unwrapped
+            // the entry once, so this one was wrapped twice, which is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }
     }

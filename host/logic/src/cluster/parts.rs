@@ -128,8 +128,8 @@ pub struct Keyspace {
     pub causal: bool,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
-    /// The kind of the keyspace's resolver, such as a CRDT. Whether the keyspace uses a CRDT, and which one, is fixed
-    /// at creation.
+    /// The kind of plugin that handles the keyspace's conflicts: a resolver that picks versions, a resolver that merges
+    /// values, or a CRDT. A keyspace can't switch to, from or between CRDTs after its creation.
     pub role: Role,
 }
 
@@ -140,9 +140,9 @@ pub enum PurgeRule {
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
-    /// GC may purge a record that has only tombstones, on one condition: in a conflict between a tombstone and a later
-    /// write, the keyspace's resolver must always choose the write. [`crate::replica::purge::yields_to_later_writes`]
-    /// checks this.
+    /// The GC rule for keyspaces whose resolver might let a tombstone win over a later write. GC may purge a record
+    /// that has only tombstones, but only if this resolver always chooses the later write.
+    /// [`crate::replica::purge::yields_to_later_writes`] checks that.
     IfResolverYields(ResolverHash),
     /// GC must keep all tombstones, because the keyspace's resolver merges values. A tombstone is an input to the
     /// merge, so deleting it could change the result of a later write.
@@ -270,7 +270,8 @@ impl Addresses {
         [("client", &self.client), ("peer", &self.peer), ("http", &self.http)]
     }
 
-    /// Returns an address that `self` and `other` have in common.
+    /// Returns a network address (`host:port`) that two nodes both use, if any. Compares their client, peer and HTTP
+    /// addresses.
     pub(super) fn shared_with<'a>(&'a self, other: &Self) -> Option<&'a str> {
         let taken = other.all().map(|(_, address)| address);
         self.all().into_iter().map(|(_, address)| address).find(|address| taken.contains(address))

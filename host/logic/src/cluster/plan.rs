@@ -10,7 +10,8 @@ use alloc::vec::Vec;
 /// The result of a dry run: the data that a membership or keyspace change would move.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// The epoch of this dry run. A request that cites it is refused if the epoch has changed since.
+    /// The cluster's epoch when this preview of a membership or keyspace change was computed. The operator can pass it
+    /// with the real request, which is then refused if the epoch has advanced.
     pub epoch: Epoch,
     /// The replication factor N that the dry run uses to count partition copies. For a keyspace change, it is that
     /// keyspace's N. For a membership change, it is the largest N of all keyspaces.

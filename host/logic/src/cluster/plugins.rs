@@ -205,7 +205,8 @@ impl State {
     pub(super) fn check_resolver(&self, keyspace: &Keyspace, current: Option<ResolverHash>) -> Result<(), Refusal> {
         let (name, hash) = (&keyspace.resolver, keyspace.resolver_hash);
         let Some(plugin) = self.plugins.get(&hash) else {
-            // The resolver is not an installed plugin, so it must be built in. Built-in names have no `@version`.
+            // No installed plugin has the hash of the keyspace's conflict resolver. That is valid only for a built-in
+            // resolver, whose name has no `@version`.
             return if name.contains(AT) { Err(Refusal::PluginUnknown(name.clone())) } else { Ok(()) };
         };
         let full_name = plugin.full_name();
@@ -274,7 +275,8 @@ impl State {
         names
     }
 
-    /// Describes a plugin's log entry for `mks epoch`; `None` for other entries. Call this before the entry is applied.
+    /// Describes a Raft log entry that concerns a plugin, for the output of `mks epoch`. Returns `None` for other
+    /// entries. Call this before the entry is applied.
     pub(super) fn plugin_history_text(&self, entry: &Entry) -> Option<String> {
         let named = |hash: &ResolverHash| self.plugins.get(hash).map(Plugin::full_name);
         Some(match entry {

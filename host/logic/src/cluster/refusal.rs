@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// Why an entry of the cluster's Raft log was refused. A refused entry leaves the cluster state unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The entry does not fit the current state, for example because it is late, early or a duplicate.
+    /// The proposed Raft log entry was refused because it does not fit the current cluster state. For example, it is
+    /// late, early or a duplicate.
     #[error("{0}")]
     Order(String),
     /// The node id already belongs to a node with another data directory.
@@ -45,7 +46,8 @@ pub enum Refusal {
         /// The current epoch.
         now: Epoch,
     },
-    /// The entry is inconsistent, exceeds a limit, or contradicts the cluster's configuration.
+    /// The proposed Raft log entry was refused because it is inconsistent, exceeds a limit, or contradicts the
+    /// cluster's configuration.
     #[error("{0}")]
     Invalid(String),
     #[error("a keyspace named {0:?} exists already; `mks keyspace alter` changes it")]

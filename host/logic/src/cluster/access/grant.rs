@@ -33,7 +33,7 @@ impl Right {
     pub const ALL: [Self; 8] =
         [Self::Read, Self::Write, Self::Admin, Self::Observe, Self::Operate, Self::Plugins, Self::Backup, Self::Users];
 
-    /// The right's name in a grant.
+    /// Returns the keyword for this permission, as an operator writes it when granting access, such as `read`.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {

@@ -25,7 +25,8 @@ pub(super) struct Identity {
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
-    /// The initial gossip identity of a member, for use until a gossip message reports the member's actual identity.
+    /// Creates a member's SWIM identity: its node id, its incarnation, and a count of gossip rejoins that starts at
+    /// zero. Gossip messages may later report a higher count.
     pub(super) const fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self { node, incarnation, renewal: 0 }
     }
@@ -62,7 +63,7 @@ pub(super) enum WireError {
     NoSpace,
 }
 
-/// A datagram that is decoded completely before any part of it is used.
+/// The decoded form of a gossip datagram. A node decodes each received datagram completely before it acts on any part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Datagram {
     pub(super) header: Header<Identity>,

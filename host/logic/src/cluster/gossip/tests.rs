@@ -9,7 +9,7 @@ use std::hash::DefaultHasher;
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
 
-/// Deadline for detecting a dead node, with the default settings and a few nodes.
+/// The time within which these tests expect gossip to detect a dead node, with the default settings and a few nodes.
 const NOTICED_WITHIN: u64 = 5 * SECOND / 2;
 
 struct Net {
