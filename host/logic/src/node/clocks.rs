@@ -48,11 +48,13 @@ impl Node {
         offset_ms.is_none_or(|offset_ms| offset_ms > self.limits.clock_offset_max_ms as i64)
     }
 
-    /// Whether a peer's write must be refused because its timestamp is too far in the future.
+    /// Whether a peer's write must be refused because of a future timestamp.
     ///
-    /// A future timestamp is accepted as long as the peer's wall clock is at most `clock_offset_max_ms` ahead of this
-    /// node's. Correct nodes issue such timestamps after their wall clocks were set back, because timestamps never
-    /// decrease.
+    /// A write is refused if both its timestamp and the peer's wall clock are more than `clock_offset_max_ms` ahead of
+    /// this node's clock. An unknown peer clock counts as ahead. A timestamp above `Hlc::LAST` is always refused.
+    ///
+    /// The timestamp alone proves no fault: timestamps never decrease, so a correct node issues future ones after its
+    /// wall clock was set back.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
@@ -74,18 +76,18 @@ impl Node {
             let peers = self.peers.values().filter(|peer| peer.linked || !linked);
             peers.filter_map(|peer| peer.clock_offset_now(now)).fold((0, 0, 0), tally)
         };
-        // If no peer is connected, use the last known clocks of all peers.
+        // If no peer is connected, estimate this node's clock skew from the last wall-clock reading of each peer.
         let (known, off, worst) = Some(of(true)).filter(|(known, ..)| *known > 0).unwrap_or_else(|| of(false));
         (off * 2 > known).then_some(-worst)
     }
 
     /// Issues the timestamp of a new write. It is greater than `above`.
     pub(crate) fn timestamp(&mut self, now: Now, above: Hlc) -> Hlc {
-        // This node has promised tombstone GC that all its new writes exceed a minimum timestamp. Keep that promise,
-        // even if the minimum is in the future.
+        // Tombstone GC relies on all new writes having timestamps above a minimum. Advance the clock to that minimum,
+        // even if it is in the future.
         self.clock.advance_to(self.promised_clock());
-        // The new timestamp must exceed `above`. Raise that bound by an offset derived from the node id, so that two
-        // coordinators that overwrite the same version choose different timestamps.
+        // Add an offset derived from the node id to `above`, the caller's lower bound for the timestamp. Two
+        // coordinators that overwrite the same version then choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
         // Ignore this node's wall clock if it is too far from the peers' clocks. The clock was checked when the write
@@ -96,9 +98,9 @@ impl Node {
             return written;
         }
         // The new timestamp must exceed `above`, but `above` is too far in the future to advance this node's clock to
-        // it. So derive the timestamp from `above`, and leave the clock unchanged. Add a serial number to keep such
-        // timestamps distinct. A hint's id contains the dot and the timestamp, and writes of different keys can have
-        // equal dots.
+        // it. So derive the timestamp from `above`, and leave the clock unchanged. Add a serial number, or two hints
+        // could get the same id: the id contains the dot and the timestamp, and writes of different keys can have equal
+        // dots.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

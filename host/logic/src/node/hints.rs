@@ -1,8 +1,8 @@
 //! Hinted handoff: stores the writes that owners missed, and delivers them later (DDIA chapter 5; the Dynamo paper,
 //! 4.6).
 //!
-//! The hints are in the store ([`crate::replica::hint`]). Memory holds only their counts and the window of hints in
-//! flight. A hint is delivered when the owner has stored it durably. A hint that cannot be stored or delivered is
+//! The hints are in the store ([`crate::replica::hint`]). Memory holds only their counts and the batch that is being
+//! sent. A hint counts as delivered once the owner has stored it durably. A hint that cannot be stored or delivered is
 //! dropped. Its partition is then recorded in [`NeedsSync`], and anti-entropy repairs it.
 //!
 //! A hint that counts towards a sloppy quorum is never dropped silently. It is refused if there is no space, and
@@ -32,8 +32,8 @@ pub struct NeedsSync {
     pub everything: bool,
 }
 
-/// The minimum size of a batch of hints for a busy owner. A smaller batch could consist only of hints that always fail,
-/// and the later hints would never be sent.
+/// The minimum number of hints per batch. Batches shrink when the receiver answers `Busy`. A smaller batch could hold
+/// only hints that the receiver refuses every time, and the later hints would never be sent.
 const WINDOW_MIN: usize = 8;
 
 /// The state of hint delivery to one owner.
@@ -42,7 +42,7 @@ enum Phase {
     /// No hints are being delivered. The next delivery starts at `HintQueue::at` or later.
     #[default]
     Idle,
-    /// A disk job reads the next batch of hints.
+    /// Delivery is waiting for the next batch of hints to be read from disk.
     Loading,
     /// A batch of hints was sent, and is not fully answered yet.
     Sent,
@@ -97,7 +97,7 @@ struct HintQueue {
     window: usize,
 }
 
-/// Why this node started a disk job on its stored hints.
+/// The purpose of a pending disk read or write of hinted handoff.
 #[derive(Debug)]
 enum HintJobFor {
     Count,

@@ -14,15 +14,15 @@ const LARGE_BYTES: usize = 4 << 10;
 /// tracks and limits its own jobs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum JobFor {
-    /// The disk job belongs to an operation that this node coordinates, or to a read repair.
+    /// Disk I/O for an operation that this node coordinates, or for a read repair.
     Own(Tag),
     /// A request that a peer coordinates, and that this node serves as a replica.
     Peer {
         node: NodeId,
         tag: Tag,
     },
-    /// The disk job stores versions that a watch request found only on other owners. The watch request waits for the
-    /// job.
+    /// A disk write on behalf of a watch request. It copies versions that this node lacks from other owners. The watch
+    /// request waits for the write.
     Watch(Tag),
     /// An anti-entropy session that this node started, or that it serves for another owner.
     Sync(Tag),
@@ -55,8 +55,8 @@ impl Jobs {
         self.running.insert(job, origin);
     }
 
-    /// Counts a write job's value towards the memory limit of disk jobs, until the job ends. Values of up to
-    /// [`LARGE_BYTES`] are not counted.
+    /// Adds the size of a value to the memory total of pending disk writes, until the write `job` ends. Ignores values
+    /// of up to [`LARGE_BYTES`].
     pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
         if bytes > LARGE_BYTES {
             self.large_bytes += bytes;
@@ -84,7 +84,7 @@ impl Jobs {
         self.large_bytes
     }
 
-    /// The unfinished job that was started first.
+    /// Returns the id of the oldest disk read or write that is still pending.
     pub(crate) fn oldest(&self) -> Option<JobId> {
         self.running.first_key_value().map(|(job, _)| *job)
     }

@@ -82,7 +82,8 @@ pub struct NodeOptions {
     pub gossip: GossipSettings,
     /// The seed for all random choices that the node makes.
     pub seed: u64,
-    /// The keys of restored records that anti-entropy has yet to verify. Loaded by [`crate::replica::scrub::unsure`].
+    /// The keys of corrupt records that were replaced with other owners' copies, and may lack recent writes until
+    /// anti-entropy has run. Loaded by [`crate::replica::scrub::unsure`].
     pub unverified: Vec<Key>,
 }
 
@@ -96,9 +97,10 @@ pub(crate) enum Waiter {
     /// The operation is one item of a batch request that this node coordinates. The batch collects the replies of its
     /// items.
     Item { batch: Tag, item: u32 },
-    /// The operation is the quorum read for a request that needs the keyspace's plugin. That request gets the result.
+    /// The result goes to the enclosing request with this tag, which passes the versions read to a CRDT or conflict
+    /// resolver plugin.
     Plugin(Tag),
-    /// The operation reads a page of changed keys for a client that watches those keys.
+    /// The result, a page of changed keys, goes to the watch request with this tag.
     Watch(Tag),
     /// The reply was already sent. The operation stays only to collect the answers of slow owners.
     Replied,
@@ -128,9 +130,10 @@ pub(crate) enum Kind {
     List(Box<ListOp>),
     Watch(Box<requests::watch::WatchOp>),
     Batch(BatchOp),
-    /// A request that needs the keyspace's plugin. It waits for its quorum read or for the plugin.
+    /// A CRDT update, a CRDT query, or a get whose siblings a resolver plugin merges. It first waits for a quorum read,
+    /// and then for the plugin.
     Plugin(PluginOp),
-    /// A retry of an operation on a data type. It waits for the owners to report on earlier attempts.
+    /// A retried CRDT update. It waits for the owners to say whether they already applied an earlier attempt.
     Dedup(DedupOp),
     /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
@@ -179,14 +182,15 @@ pub struct Node {
     ops: BTreeMap<Tag, Op>,
     /// The memory used by operations that have not replied yet.
     ops_bytes: usize,
-    /// The number of operations that have replied, and only wait for slow owners.
+    /// The memory used by operations whose client already has its reply, but which still await answers from slow
+    /// owners. Not part of `ops_bytes`.
     lingering: usize,
     /// The memory used by operations that have replied, and only wait for slow owners. Not part of `ops_bytes`.
     lingering_bytes: usize,
     /// The deadline of each operation in `ops`, earliest first.
     deadlines: BTreeSet<(MonoUs, Tag)>,
-    /// Timers at which a slow read asks all owners, or a slow sloppy write turns to fallback nodes. A timer is not
-    /// cancelled when its operation ends.
+    /// The times at which to hedge slow operations: a read then asks all owners, and a sloppy write is sent to fallback
+    /// nodes. An entry stays even if its operation ends first.
     hedges: BTreeSet<(MonoUs, Tag)>,
     /// The latencies of recent reads. They set the delay before a read is hedged.
     latencies: Latencies,
@@ -205,7 +209,7 @@ pub struct Node {
     /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
     /// epoch.
     awaiting_epoch: BTreeMap<Tag, Epoch>,
-    /// Peers that had a different ring in the same epoch, since the last call of [`Node::take_forked`].
+    /// Peers whose ring differs from this node's ring for the same epoch. [`Node::take_forked`] empties the set.
     forked: BTreeSet<NodeId>,
     /// Requests that peers sent in a later epoch than this node's. They wait here until this node reaches that epoch.
     early: VecDeque<(NodeId, Message)>,

@@ -37,7 +37,7 @@ impl Node {
             .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
         {
             RingMatch::Same => {}
-            // This process never saw the ring of the coordinator's epoch, so that ring may be outdated. Answer
+            // The coordinator uses a different ring, from a past epoch that this process never saw. Answer
             // `StaleEpoch`, so that the coordinator retries with the current ring.
             RingMatch::Unknown => return self.decline(step, from, &message, None),
             RingMatch::Other => {
@@ -91,7 +91,8 @@ impl Node {
         }
     }
 
-    /// Refuses a peer's request. The answer carries the reason `refused`, or is `StaleEpoch` if `refused` is `None`.
+    /// Sends a refusal of a peer's request. If `refused` is `Some`, the answer gives that reason. Otherwise the answer
+    /// is `StaleEpoch`.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
         let current = self.state.epoch;
         match *message {
@@ -174,8 +175,9 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // A client's write has already passed the epoch check, so only its timestamp can be too old. Answer
-        // `StaleTimestamp`, so that the coordinator retries with a later timestamp.
+        // A write can be too old for tombstone GC by its epoch or by its timestamp. For a client's write, the epoch was
+        // checked on arrival, so the cause is the timestamp. Answer `StaleTimestamp`, so that the coordinator retries
+        // with a later one.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -273,18 +275,20 @@ pub(crate) struct OwnerWrite {
     pub(crate) version: Version,
     /// The dots of the earlier versions that this write replaces.
     pub(crate) superseded: Context,
-    /// Set for a client's write, which an owner refuses if the stored version is newer. Not set for repairs and hints.
+    /// Whether this is a client's write, as opposed to a repair or a hint. An owner refuses a client's write if it
+    /// stores a newer version, so that the coordinator retries with a later timestamp.
     pub(crate) fresh: bool,
-    /// Whether a majority of the replicas has already stored the write. If so, the owner accepts the write even if the
-    /// stored version is newer.
+    /// Whether a majority of the owners has already stored the write. If so, an owner skips its usual check that a
+    /// client's write is newer than the stored version.
     pub(crate) ordered: bool,
     pub(crate) durability: Durability,
-    /// Overwrite a stored version with the same dot ([`WriteJob::replaces`]). Local writes only.
+    /// Whether this write replaces an already stored version that has the same dot ([`WriteJob::replaces`]). Local
+    /// writes only.
     pub(crate) replaces: bool,
     /// The store applies this write only if it already has the versions with these dots ([`WriteJob::required_dots`]).
     /// Never sent to other nodes.
     pub(crate) required_dots: Vec<Dot>,
-    /// The operation on a data type that computes the value ([`WriteJob::apply`]). Local writes only.
+    /// A CRDT update, from which the store computes the value to write ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
     /// Identifies the CRDT operation that produced the version, to deduplicate retries.
     pub(crate) receipt: Option<ReceiptId>,

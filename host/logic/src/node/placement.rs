@@ -29,7 +29,7 @@ pub(crate) struct RingDigests {
 /// The result of comparing a coordinator's ring digest with this node's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RingMatch {
-    /// The coordinator and this node use the same ring.
+    /// The result when the coordinator and this node use the same ring.
     Same,
     /// The coordinator's ring differs from this node's, and is from an epoch that this process never saw. The ring may
     /// simply have changed since that epoch, so the difference does not prove an error.
@@ -121,7 +121,8 @@ impl Node {
         }
     }
 
-    /// Restarts an operation with the current owners, after this node has reached the epoch that it waited for.
+    /// Restarts an operation that an owner refused for a stale epoch. Called once this node has caught up with that
+    /// owner's epoch, so the restart uses the current owners.
     pub(crate) fn restart_op(&mut self, step: &mut Step<'_>, tag: Tag) {
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { .. }) => self.retimestamp(step, tag, Hlc::ZERO),

@@ -27,7 +27,7 @@ impl Serial {
         JobId(self.last)
     }
 
-    /// Advances the counter, and returns its new value.
+    /// Increments the counter for message tags and disk job ids, and returns its new value.
     pub(crate) fn take(&mut self) -> u64 {
         self.last += 1;
         self.last

@@ -21,7 +21,7 @@ pub struct Stats {
     pub repairs_dropped: u64,
     /// Hints stored for owners that missed a write.
     pub hints_kept: u64,
-    /// Stored hints that counted towards a sloppy quorum.
+    /// Number of requests that this node sent to fallback nodes, asking them to store a hint.
     pub hints_counted: u64,
     /// Requests to a fallback node to store a hint for an owner.
     pub fallbacks: u64,
@@ -40,7 +40,7 @@ pub struct Stats {
 /// The work in progress on a node, from [`Node::load`](super::Node::load). All counts are zero on an idle node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Load {
-    /// Operations that the node coordinates and that have not replied yet.
+    /// Number of client requests that the node is coordinating and has not answered yet.
     pub operations: usize,
     /// Operations that have replied, and only wait for slow owners.
     pub lingering: usize,
@@ -54,7 +54,7 @@ pub struct Load {
     pub early: usize,
     /// Operations that an owner refused as stale, and that wait until this node reaches that owner's epoch.
     pub awaiting_epoch: usize,
-    /// Pending timers that hedge a slow read, or turn a slow sloppy write to fallback nodes.
+    /// Number of pending timers that hedge a slow read, or send a slow sloppy write to fallback nodes.
     pub hedges: usize,
     /// Read repairs in flight.
     pub repairs: usize,
@@ -67,8 +67,8 @@ pub struct Load {
 pub enum HintDropped {
     /// The stored hints reached their size limit, or too many disk jobs for hints were running.
     NoSpace,
-    /// This node's store failed to write the hint. Also used if this node is the owner that missed the write, and its
-    /// store refused that write.
+    /// The hint was dropped because this node's store failed to write it. This reason also applies if this node itself
+    /// missed the write, as a node keeps no hints for itself.
     Store,
     /// The stored hint is corrupt.
     Damaged,
@@ -104,7 +104,7 @@ pub enum Cause {
     Absent,
     /// A read found that this node's own store was stale.
     OwnDisk,
-    /// The owner missed a write, and this node delivered the hint.
+    /// The repair came from hinted handoff: this node delivered a write that an owner had missed.
     Hint,
     /// An anti-entropy session that this node started found a difference between the two owners' records.
     Sync,

@@ -7,13 +7,12 @@ use alloc::vec::Vec;
 /// `ends[i]`, and begins where row `i - 1` ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows {
-    /// The names of all values, concatenated. A name is a byte string that identifies one value uniquely within the
-    /// store.
+    /// The identifiers of the values in this batch, concatenated. Each identifier (*name*) is a byte string that is
+    /// unique within the store.
     pub names: Vec<u8>,
-    /// The offset in `names` at which each row's name ends. A name is a byte string that identifies one value in the
-    /// store.
+    /// For each value in this batch, the offset in `names` at which the value's identifier ends.
     pub name_ends: Vec<u32>,
-    /// The values of all rows, concatenated.
+    /// All values of this batch, concatenated into one buffer.
     pub values: Vec<u8>,
     /// The offset at which each value ends in the buffer of concatenated values.
     pub ends: Vec<u32>,
@@ -30,7 +29,8 @@ impl Rows {
         self.ends.is_empty()
     }
 
-    /// Appends a value. The name that identifies the value in the store is the concatenation of the pieces in `name`.
+    /// Appends a value and its unique identifier to this batch. The identifier is the concatenation of the slices in
+    /// `name`.
     pub fn push(&mut self, name: &[&[u8]], value: &[u8]) {
         name.iter().for_each(|piece| self.names.extend_from_slice(piece));
         self.name_ends.push(end(&self.names));
@@ -87,7 +87,7 @@ pub trait Adapt: Send + Sync {
 /// Whether a storage adapter could decode one stored value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unpacked {
-    /// The original value was recovered.
+    /// Decoding succeeded: the storage adapter turned the stored bytes back into the original value.
     Whole,
     /// The stored bytes are corrupt, or belong to a different storage key.
     Damaged,

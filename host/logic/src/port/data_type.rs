@@ -43,7 +43,7 @@ pub trait DataTypes: Send + Sync {
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
 }
 
-/// The result of an operation on a data type.
+/// The result of applying a client's update to a CRDT.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewState {
     /// The CRDT state after the operation. It subsumes all states that the operation started from.
@@ -52,7 +52,7 @@ pub struct NewState {
     pub reply: Option<Bytes>,
 }
 
-/// Why a call of a data type failed. Nothing was changed.
+/// Why a call to a CRDT plugin failed. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TypeError {
     /// This node does not have the plugin.
@@ -67,7 +67,7 @@ pub enum TypeError {
     /// The node had no memory to run the plugin, or was running too many plugin instances. A retry may succeed.
     #[error("this node has no capacity to run the data type now: {0}. Try again")]
     NoSpace(String),
-    /// The data type with this name failed too often, and is stopped on all nodes.
+    /// The CRDT plugin with this name failed too often, and is disabled on all nodes.
     #[error(
         "the data type {0} is in quarantine, as it failed too often. Stored values are unchanged. Release it with `mks \
          plugin alter {0} --release`, or alter the keyspace to another version of it"

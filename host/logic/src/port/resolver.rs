@@ -32,7 +32,7 @@ pub struct Policy {
     pub resolver: ResolverHash,
     /// Each write carries a causal context, and supersedes exactly the versions in it. See [`crate::model::record`].
     pub causal: bool,
-    /// Whether the keyspace's plugin is a resolver or a data type, and when it is called.
+    /// The role of the keyspace's plugin: a CRDT, or a conflict resolver that runs on reads or on writes.
     pub role: Role,
 }
 
@@ -51,8 +51,8 @@ pub enum Role {
     /// A resolver that decides by version metadata alone. Each owner calls it as soon as a write causes a conflict.
     #[default]
     Resolver,
-    /// A data type plugin (CRDT), called through `DataTypes`. Owners keep concurrent states as siblings until a
-    /// client's next operation merges them.
+    /// The keyspace's plugin implements a CRDT. Owners keep concurrent states as siblings until a client's next
+    /// operation merges them.
     DataType,
     /// A resolver that merges the values of siblings for each read, by [`Resolve::merge`]. Owners keep the siblings
     /// until the reader's next write replaces them.
@@ -94,7 +94,8 @@ impl Role {
 /// dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    /// For each conflict, the index after its last row. Each row is one version.
+    /// For each conflict (the siblings of one key), its exclusive end index in the other vectors of this struct. Those
+    /// vectors have one element per sibling.
     pub ends: Vec<u32>,
     /// The node id in each version's dot.
     pub nodes: Vec<u64>,
@@ -118,7 +119,8 @@ impl Columns {
     /// The flag in [`Self::marks`] that marks a version as a tombstone.
     pub const TOMBSTONE: u8 = 1;
 
-    /// Adds a version to the conflict that is being built. [`Self::close`] ends the conflict.
+    /// Appends one sibling's metadata to this batch of resolver input. After the last sibling of a key, call
+    /// [`Self::close`].
     pub fn row(&mut self, dot: Dot, written: u64, size: u32, tombstone: bool, digest: u64) {
         let Dot { node: NodeId(node), incarnation, counter } = dot;
         self.nodes.push(node);
@@ -146,21 +148,22 @@ impl Columns {
         self.ends.is_empty()
     }
 
-    /// The range of rows that hold the versions of conflict `i`.
+    /// Returns the index range, in this batch's column vectors, of the siblings of the batch's `i`-th conflict.
     #[must_use]
     pub fn rows(&self, i: usize) -> core::ops::Range<usize> {
         let start = if i == 0 { 0 } else { self.ends[i - 1] as usize };
         start..self.ends[i] as usize
     }
 
-    /// The dot of the version at index `row`.
+    /// Returns the dot of the version at position `row` in this batch's column vectors.
     #[must_use]
     pub fn dot(&self, row: usize) -> Dot {
         let (node, incarnation) = (NodeId(self.nodes[row]), Incarnation(self.incarnations[row]));
         Dot { node, incarnation, counter: self.counters[row] }
     }
 
-    /// Whether `verdicts` is a valid result for these conflicts: one verdict for each, with every row index in range.
+    /// Whether a resolver's `verdicts` are valid for this batch. Each conflict must have one verdict, and a verdict may
+    /// keep only a sibling that exists in its conflict.
     #[must_use]
     pub fn fits(&self, verdicts: &[Verdict]) -> bool {
         let sound = |(i, verdict): (usize, &Verdict)| match verdict {
@@ -170,7 +173,7 @@ impl Columns {
         verdicts.len() == self.len() && verdicts.iter().enumerate().all(sound)
     }
 
-    /// Removes all conflicts and keeps the allocated capacity.
+    /// Empties this batch for reuse, and keeps the allocated capacity.
     pub fn clear(&mut self) {
         self.ends.clear();
         self.nodes.clear();
@@ -220,7 +223,7 @@ pub trait Resolve: Send + Sync {
 pub struct Siblings {
     /// The partition key, followed by the sort key.
     pub key: Bytes,
-    /// The metadata of the siblings, as a batch that holds a single conflict.
+    /// The dots, timestamps and other metadata of this key's siblings, in columnar form.
     pub versions: Columns,
     /// The value of each sibling, in the order of `versions`. A tombstone has an empty value.
     pub values: Vec<Bytes>,
@@ -255,7 +258,7 @@ pub enum ResolveError {
     /// The plugin trapped or exceeded its budget.
     #[error("the resolver failed: {0}")]
     Failed(String),
-    /// The resolver's result is not valid for the conflict.
+    /// The conflict resolver plugin returned a malformed result, such as the index of a sibling that does not exist.
     #[error("the resolver gave an invalid answer: {0}")]
     InvalidAnswer(String),
     /// The node had no memory to run the plugin, or was running too many plugin instances. The resolver is not at

@@ -40,7 +40,7 @@ impl Table {
     }
 }
 
-/// The failures that an acknowledged write survives.
+/// The durability level of a write: which failures the write survives once it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
@@ -180,7 +180,8 @@ pub struct StoreStats {
 pub struct ReclaimStats {
     /// The estimated bytes of deleted data that the engine's files still contain.
     pub garbage_bytes: u64,
-    /// The number of compactions for deleted data that have ended since the store was opened.
+    /// Number of finished compactions since the store was opened. Counts only those that were started to reclaim the
+    /// space of deleted data.
     pub compactions: u64,
     /// The disk space in bytes that was freed by compacting away deleted data.
     pub reclaimed_bytes: u64,
@@ -210,14 +211,16 @@ pub struct ShadowStats {
     pub batches: u64,
     /// How many write batches the shadow storage engine lags behind the primary engine.
     pub lag: u64,
-    /// The size of the write batches that are queued for the second storage engine, which is on trial.
+    /// The bytes of write batches queued for the shadow engine, a second storage engine that gets a copy of all writes
+    /// for evaluation.
     pub queue_bytes: u64,
     /// The number of existing entries that were copied from the primary storage engine to the shadow engine.
     pub filled: u64,
     /// The number of entries compared between the primary storage engine and the shadow engine. Both engines are read
     /// as of the same write batch.
     pub compared: u64,
-    /// The number of compared entries that differed between the primary storage engine and the shadow engine.
+    /// Number of compared entries that differed between the primary storage engine and the shadow engine, which mirrors
+    /// its writes for evaluation.
     pub differing: u64,
     /// Human-readable descriptions of the first entries that differed between the primary and the shadow storage
     /// engine.
@@ -225,7 +228,8 @@ pub struct ShadowStats {
     /// Nanoseconds that the primary storage engine spent writing, without fsyncs. Counts only the batches that were
     /// also sent to the shadow engine.
     pub store_write_ns: u64,
-    /// Nanoseconds that the second storage engine, which is on trial, spent writing batches. Excludes fsyncs.
+    /// The disk usage in bytes of the shadow engine, a second storage engine that gets a copy of all writes for
+    /// evaluation.
     pub write_ns: u64,
     /// The disk usage in bytes of the second storage engine, which is on trial.
     pub disk_bytes: u64,
@@ -278,7 +282,8 @@ pub enum StoreError {
     /// The engine detected corrupt data on the disk.
     #[error("the store is damaged: {0}. Its data must be restored from the other owners")]
     Corrupt(String),
-    /// The engine's state is unknown after a failure, such as a failed fsync. The operation is never retried.
+    /// A fatal error, such as a failed fsync, left the storage engine in an unknown state. The failed store call is
+    /// never retried.
     #[error("the store has stopped: {0}. Restart the node; it recovers from what is on the disk")]
     Fatal(String),
     /// A transient I/O error.

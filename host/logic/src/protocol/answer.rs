@@ -32,7 +32,7 @@ pub enum Answer {
         /// The live versions, without tombstones and expired versions. Empty if the key is absent. More than one
         /// version means that the key has siblings.
         versions: Vec<Version>,
-        /// In causal keyspaces: the context of this read.
+        /// In causal keyspaces: the causal context that the client gets with this read, and passes to its next write.
         context: Option<Context>,
         /// The latest timestamp among the versions read, including tombstones. It goes into the client's session token.
         /// Zero if a plugin merges the values.

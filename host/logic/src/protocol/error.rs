@@ -11,8 +11,8 @@ pub enum OpError {
     /// The cluster has no ring yet.
     #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
     Forming { joined: u32, expected: u32 },
-    /// This node has just started, and may not coordinate writes yet. Either the cluster has not registered the node's
-    /// start, or the node has not received another member's clock reading.
+    /// This node has just started, and may not coordinate writes yet. It waits until the Raft log assigns its
+    /// incarnation number, and until it can check its clock against another member's.
     #[error(
         "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
          the epoch log, or for the clock of another node. Nothing was done; send the request to another node"
@@ -79,7 +79,8 @@ pub enum OpError {
          the outcome"
     )]
     InProgress,
-    /// It is not known yet whether an earlier attempt applied this data type operation. This attempt was not applied.
+    /// The error for a retried CRDT update, when it is still unknown whether an earlier attempt was applied. This
+    /// attempt was not applied.
     #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
     EarlierAttempt { silent: Vec<NodeId> },
     /// This node's wall clock differs too much from those of most other nodes. A negative offset means that this node's

@@ -35,9 +35,10 @@ pub enum SyncAsk {
     /// Sends records that the other owner may lack, and requests records that the sender lacks.
     Repair {
         range: Range,
-        /// The hash seed of this anti-entropy session. The fingerprints in `wants` were computed with this seed.
+        /// The seed with which this anti-entropy session hashes records. The sender identifies the records that it
+        /// requests by these hashes.
         nonce: u64,
-        /// Records that the receiving owner may lack.
+        /// The records that the sender pushes to the other owner, which may lack them.
         records: Vec<(Key, Record)>,
         /// The fingerprints (hashes) of the records that the sender lacks and requests.
         wants: Vec<Prints>,
@@ -79,7 +80,7 @@ pub enum SyncAnswer {
         records: Vec<(Key, Record)>,
         /// Whether the answer was truncated at the message size limit, so that more records remain.
         more: bool,
-        /// The storage key after which the next request for records resumes.
+        /// The storage key at which this anti-entropy transfer stopped. The requester's next request resumes after it.
         next: Bytes,
         /// The number of versions that the requester sent, and that the answering owner refused or failed to write.
         refused: u32,
@@ -115,7 +116,8 @@ pub enum SyncRefused {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sketch {
     pub bucket: u16,
-    /// The base-2 logarithm of the number of slices into which the bucket is divided, from 0 to [`SLICE_BITS_MAX`].
+    /// The digests that let anti-entropy narrow down a difference within a hash bucket, one per sub-range (*slice*).
+    /// Each is the wrapping sum of the hashes of that slice's records.
     pub bits: u8,
     /// One digest for each slice of the bucket: the wrapping sum of the hashes of the slice's records.
     pub digests: Vec<u64>,
@@ -131,9 +133,11 @@ pub struct List {
     pub bucket: u16,
     /// The hash bucket is divided into 2^`bits` slices, as the anti-entropy request specified.
     pub bits: u8,
-    /// The slices of the bucket in which the two owners' digests differ, in ascending order.
+    /// The indexes of the sub-ranges (*slices*) of this anti-entropy hash bucket in which the two owners' digests
+    /// differ, in ascending order.
     pub slices: Vec<u16>,
-    /// The sorted hashes of the records in the slices that differ.
+    /// The sorted hashes of the sender's records, for those parts of the hash bucket in which the two owners' digests
+    /// differ.
     pub prints: Vec<u64>,
     /// Whether the list of record hashes was truncated, so that further differences remain.
     pub more: bool,
@@ -153,7 +157,7 @@ pub struct Prints {
 /// A local read for an anti-entropy session. [`crate::replica::sync`] executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// Get the digest of each hash bucket of a partition from memory.
+    /// A request for the in-memory digest of each hash bucket of a partition.
     Digests(Range),
     /// Divide each given hash bucket into slices, and compute one digest per slice. Stop when the digests fill one
     /// message.
@@ -180,8 +184,8 @@ pub enum Work {
 pub enum Found {
     /// The digest of each hash bucket of a partition. `None`: this node has no digests for the requested epoch.
     Digests(Option<BucketDigests>),
-    /// One digest for each slice of the requested hash buckets. Covers as many buckets as fit into one message, and
-    /// always at least one bucket.
+    /// Finer digests of the requested hash buckets: each bucket is split by hash into slices, with one digest per
+    /// slice. Covers as many buckets as fit into one message, and always at least one.
     Sketches(Vec<Sketch>),
     /// The hashes of the local records, to send to the peer as [`SyncAnswer::Lists`]. They cover only the slices (parts
     /// of hash buckets) in which this node and the peer differ.

@@ -50,7 +50,7 @@ pub struct ScrubStats {
     pub damaged: u64,
     /// Buckets whose records pass their checksums but don't match the digests of what was written.
     pub altered: u64,
-    /// Buckets that the engine could not read.
+    /// Number of hash buckets (subdivisions of a partition) that the storage engine could not read.
     pub unreadable: u64,
     /// Damaged records that were restored from the other owners.
     pub restored: u64,
@@ -71,15 +71,16 @@ enum Action {
     /// Compare the partition with each other owner. Restart any comparison of the partition that is already running,
     /// because it may have passed the damaged records.
     CompareAgain(PartitionId),
-    /// This node has a damaged record in a partition that it no longer owns. Send the partition's records to its
-    /// owners, and then delete them. This covers the keyspaces whose replication factor is `copies`.
+    /// Send a partition's records to its owners, and then delete them locally. Applies only to keyspaces with the
+    /// replication factor `copies`.
     ///
-    /// Scrub must request this, because a partition move finds records through the anti-entropy digests, and those omit
-    /// damaged records.
+    /// Scrub requests this when it finds a damaged record in a partition that this node no longer owns. A normal
+    /// partition move would miss the record, because the move relies on anti-entropy digests, which omit damaged
+    /// records.
     HandOver { partition: PartitionId, copies: u8 },
 }
 
-/// One scan of all records of this node.
+/// The progress of a full scrub, which scans all of this node's records for corruption.
 #[derive(Clone, Copy, Debug)]
 struct Pass {
     next: Place,
@@ -91,7 +92,7 @@ struct Pass {
 #[derive(Debug)]
 struct Damaged {
     key: Key,
-    /// When to request the record from the other owners.
+    /// The time at which to ask the other owners for an intact copy of this corrupt record.
     fetch_at: MonoUs,
 }
 
@@ -102,7 +103,8 @@ struct Distrust {
     buckets: BTreeSet<u16>,
     /// Owners with which the partition has not been compared yet.
     owners_left: BTreeSet<NodeId>,
-    /// When to retry comparing the corrupt partition with the owners in `owners_left`.
+    /// The time at which to retry anti-entropy with the owners that have not yet been compared, to repair this corrupt
+    /// partition.
     retry_at: MonoUs,
 }
 
@@ -115,8 +117,8 @@ struct Restored {
     /// The earliest time to check the restored record against the other owners' copies. Writes that were in flight
     /// during the restore have ended by then. [`MonoUs::MAX`] until this node knows which partitions it owns.
     writes_end: MonoUs,
-    /// Whether this node has started to compare the restored record with the other owners' copies. The comparison
-    /// ensures that the record lacks no write.
+    /// Whether anti-entropy has started for this record since its corrupt copy was replaced. Anti-entropy fetches any
+    /// write that the replacement missed.
     is_compared: bool,
 }
 
@@ -126,8 +128,8 @@ pub(crate) struct Scrubber {
     owned: BTreeSet<PartitionId>,
     pass: Option<Pass>,
     next_pass: MonoUs,
-    /// The partition at which the previous full scrub ended; the next scrub starts after it. It is random after a boot,
-    /// so that a node that restarts often still scans all partitions.
+    /// The partition that the previous full scrub scanned last. The next scrub starts after it and wraps around. The
+    /// value is random after a boot, so that a node that restarts often still scans all partitions.
     last_read: PartitionId,
     /// Partitions that an operator wants scrubbed, each with the next bucket to scan. They precede the periodic scrub.
     requested: VecDeque<Place>,
@@ -142,32 +144,34 @@ pub(crate) struct Scrubber {
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
     restored: VecDeque<Restored>,
-    /// Restored records that passed verification. Their "unverified" marks must still be removed from the store.
+    /// Keys of records that were repaired after corruption, and are now known to be up to date. Their "unverified"
+    /// marks must still be removed from disk.
     complete: Vec<Key>,
     faults: Faults,
     stats: ScrubStats,
 }
 
 impl Scrubber {
-    /// Creates the scrubber at startup. `restored` lists the records that were restored before the restart and may
-    /// still lack writes.
+    /// Creates the scrubber at startup. `restored` lists corrupt records that were replaced with other owners' copies
+    /// before the restart. Those copies may lack recent writes, so the scrubber must still check them.
     pub(crate) fn new(restored: Vec<Key>) -> Self {
         let restored = restored.into_iter().map(|key| Restored { key, writes_end: MonoUs::MAX, is_compared: false });
         Self { restored: restored.collect(), ..Self::default() }
     }
 
-    /// Whether the records of this bucket may differ from what was written.
+    /// Whether scrub found corruption in this hash bucket, and anti-entropy has not yet repaired it.
     pub(crate) fn distrusts(&self, place: Place) -> bool {
         self.distrusted.get(&place.partition).is_some_and(|distrust| distrust.buckets.contains(&place.bucket))
     }
 
-    /// Whether the record of `key` is readable but may be outdated. A record that is restored from other owners may
-    /// lack a write that this node acknowledged.
+    /// Whether the record of `key` may be outdated after a repair. Scrub replaces a corrupt record with the other
+    /// owners' copies, and those can miss a write that this node acknowledged.
     pub(crate) fn may_lack_writes(&self, key: &Key) -> bool {
         self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether any record whose key satisfies the predicate `is_there` may lack a write that this node acknowledged.
+    /// Whether any key selected by the filter `is_there` may be outdated after a repair of corruption. The copy from
+    /// the other owners can miss a write that this node acknowledged.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
@@ -205,7 +209,8 @@ impl Scrubber {
         let widest = state.widest();
         let owned: BTreeSet<_> = state.partitions().filter(|p| state.holds(node.me, *p, widest)).collect();
         for (partition, distrust) in &mut self.distrusted {
-            // A comparison with a node that left or died never ends, so start again with the remaining owners.
+            // Anti-entropy with a node that left or died never ends. So restart the repair of the corrupt partition
+            // with the remaining owners.
             let can_answer = |owner: &NodeId| state.holds(*owner, *partition, widest) && state.has_living(*owner);
             if !distrust.owners_left.iter().all(can_answer) {
                 distrust.owners_left.clear();
@@ -228,8 +233,8 @@ impl Scrubber {
         self.distrusted.retain(|partition, _| owned.contains(partition));
         let stays = |restored: &Restored| owned.contains(&restored.key.place(state.partition_bits).partition);
         let gone = self.restored.iter().filter(|restored| !stays(restored));
-        // This node no longer owns these partitions, so their restored records need no verification. If the node
-        // regains a partition, it fetches all of that partition's records again.
+        // This node no longer owns these partitions, so stop checking their repaired records for missed writes. If the
+        // node regains a partition, it fetches all of that partition's records again.
         self.complete.extend(gone.map(|restored| restored.key.clone()));
         self.restored.retain(stays);
         self.owned = owned;
@@ -275,8 +280,8 @@ impl Scrubber {
                 self.add_damaged(key, node.now.mono_us + node.limits.sync_answer_ms * 1_000);
                 None
             }
-            // If the disk job that marks restored records as verified (`Trust`) fails, do not retry it. The only cost
-            // is that this node verifies those records again after a restart.
+            // A `Trust` job removes the on-disk "unverified" marks of repaired records. Do not retry it if it fails.
+            // The only cost is that this node checks those records again after a restart.
             (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
         }
     }
@@ -289,8 +294,8 @@ impl Scrubber {
                 let next = Some(bucket + 1).filter(|next| u32::from(*next) < BUCKETS);
                 self.scanned(node, place, &Scanned { next, ..Scanned::default() });
             }
-            // If a scan fails for a reason other than corruption, cancel any requested scrub and delay the periodic
-            // scrub.
+            // If the scrubber's disk scan fails for a reason other than corruption, cancel the operator's scrub
+            // requests and delay the periodic scrub.
             _ => {
                 self.requested.clear();
                 self.spend(node, SCAN_BYTES_MIN << 8);
@@ -397,8 +402,8 @@ impl Scrubber {
         }
     }
 
-    /// Marks a partition as free of corruption, after anti-entropy has compared it with all other owners. The
-    /// comparison also verifies the partition's restored records that were waiting for it.
+    /// Marks a partition as free of corruption, after anti-entropy has compared it with all other owners. Repaired
+    /// records that this comparison covered now count as up to date.
     fn trust(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         self.distrusted.remove(&partition);
         let bits = node.state.partition_bits;
@@ -413,7 +418,7 @@ impl Scrubber {
         }
     }
 
-    /// Whether this record is already queued for restoring, or being restored.
+    /// Whether this record is already known to be corrupt: its repair from the other owners is queued or running.
     fn is_known_damaged(&self, key: &Key) -> bool {
         self.damaged.iter().any(|damaged| damaged.key == *key)
             || self.fetches.values().any(|fetch| fetch.key == *key)

@@ -36,26 +36,26 @@ const ENTERED_KEPT: usize = 4;
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// Tombstone GC needs the highest timestamp that the node issued in an old epoch. The node's process started after
-    /// that epoch, so it does not know that timestamp.
+    /// The node can't report yet, because its process started after the cluster epoch in question. The report must
+    /// include the highest timestamp that the node issued in that epoch, and the new process does not know it.
     RecentlyStarted,
-    /// The node still coordinates writes from the epoch that tombstone GC waits for, or from an earlier epoch.
+    /// Tombstone GC is blocked because the node is still coordinating writes that began in an old cluster epoch.
     Writes,
     /// The node still stores a hint for this owner. The hint is from the epoch that tombstone GC waits for, or from an
     /// earlier epoch.
     Hints(NodeId),
     /// A disk error occurred while the node searched its store for hints from old epochs.
     Store,
-    /// The node has no writes or hints left from old epochs. The Raft entry (`Drained`) that reports this is not
-    /// applied yet.
+    /// The node has proposed its report (the Raft entry `Drained`), but the entry is not applied yet. The report says
+    /// that the node's old writes and hints are finished.
     Proposed,
 }
 
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// The old epoch from which this node may still have writes or hints, and why it has not reported them as finished.
-    /// Tombstone GC waits for that report. `None`: no report is due.
+    /// What blocks tombstone GC on this node: an old cluster epoch, and the reason why the node has not yet reported
+    /// that epoch's writes and hints as finished. `None` if the node owes no such report.
     pub undrained: Option<(Epoch, Undrained)>,
     /// The number of partitions that this node must compare with their other owners before their tombstones can be
     /// purged.
@@ -82,8 +82,8 @@ enum Drain {
     Idle(MonoUs),
     /// A disk job is searching for undelivered hints from an old epoch. Tombstone GC waits until none are left.
     Checking,
-    /// The node has no unfinished writes and no hints at or below the given GC watermark. The node reports this in a
-    /// Raft entry (`Drained`), which it proposes repeatedly until the entry is applied.
+    /// The check is complete: the node has no in-flight writes and no hints up to the given epoch and timestamp. The
+    /// node proposes the Raft entry `Drained` to report this, repeatedly until the entry is applied.
     Done(Watermark),
 }
 
@@ -94,13 +94,14 @@ enum Task {
     /// Mark this epoch as closed. The node has finished all writes that it accepted for the epoch, and refuses new
     /// ones.
     Close(Epoch),
-    /// Check whether this node has unfinished writes or stored hints from the given watermark's epoch or earlier.
+    /// Check whether this node still has in-flight writes or stored hints that are old enough to block tombstone GC.
+    /// The argument is the epoch and timestamp up to which GC wants to advance.
     Drain(Watermark),
     /// Remove the tombstones that a partition's GC watermark covers.
     Purge(PartitionId),
     /// Compare the next partitions with their other owners, so that their GC watermarks can advance.
     Compare,
-    /// Flush to disk the records that tombstone GC's comparisons received from other owners.
+    /// Fsync the records that anti-entropy fetched from other owners in preparation for purging tombstones.
     Flush,
     /// Propose this node's pending tombstone GC reports to the cluster's Raft log.
     Propose,
@@ -120,12 +121,13 @@ enum JobPurpose {
 #[derive(Debug)]
 pub(crate) struct TombstoneGc {
     load_state: LoadState,
-    /// The watermark up to which this node has purged each partition.
+    /// For each partition, the epoch and timestamp up to which this node has removed tombstones.
     purged: BTreeMap<PartitionId, Watermark>,
     /// The epochs for which this node refuses new writes, but may still have accepted writes in its disk queue. Each
     /// epoch is paired with the last disk job that may hold such a write.
     closings: VecDeque<(Epoch, JobId)>,
-    /// The latest epoch of which no member has writes or hints left, according to the cluster's Raft log.
+    /// The latest cluster epoch for which all members have reported, in the Raft log, that they have no in-flight
+    /// writes and no undelivered hints.
     closed_in_log: Epoch,
     /// The latest epoch that this node has closed: all accepted writes of the epoch are finished, and new ones are
     /// refused.
@@ -162,7 +164,8 @@ pub(crate) struct TombstoneGc {
     /// The earliest time for tombstone GC's next Raft proposal.
     propose_at: MonoUs,
     removed: u64,
-    /// When the next scan for old deduplication receipts is due. `None` until this node has a cluster state.
+    /// The time of the next scan that deletes expired ids of CRDT operations. Replicas store these ids to deduplicate
+    /// retries. `None` until this node has a cluster state.
     receipts_at: Option<MonoUs>,
 }
 
@@ -198,7 +201,7 @@ impl Default for TombstoneGc {
 }
 
 impl TombstoneGc {
-    /// The watermark up to which this node has purged a partition.
+    /// Returns the epoch and timestamp up to which this node has removed a partition's tombstones.
     pub(crate) fn purged(&self, partition: PartitionId) -> Watermark {
         self.purged.get(&partition).copied().unwrap_or_default()
     }
@@ -217,11 +220,11 @@ impl TombstoneGc {
     }
 }
 
-/// The oldest epoch that an operation's write may belong to, or `None` if the operation writes nothing. Tombstone GC
-/// can't get past that epoch until the operation ends.
+/// Returns the oldest cluster epoch from which `op` may still write data, or `None` if it writes nothing. Tombstone GC
+/// can't advance past that epoch until the operation ends.
 ///
-/// In a causal keyspace, this is the epoch in which the write began, even if the write was restarted in a later epoch.
-/// The restarted write keeps its dot and the CRDT states that it has read.
+/// A write can be restarted in a later epoch. In a keyspace that tracks causality, the restarted write keeps its dot
+/// and the CRDT states that it has read. So it still counts for the epoch in which it began.
 fn oldest_epoch(op: &Op) -> Option<Epoch> {
     match &op.kind {
         Kind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
@@ -251,10 +254,11 @@ impl Node {
         self.gc.load_state == LoadState::Loaded
     }
 
-    /// Whether `version` is too old to store, because tombstone GC may have purged a later delete of its key. A version
-    /// is too old in two cases:
-    /// - Its epoch is at or below a GC watermark. All writes of such an epoch are already on disk.
-    /// - Its timestamp is at or below a GC watermark, as after a clock was set back. Causal keyspaces skip this check.
+    /// Whether `version` is too old to store, because tombstone GC may have purged a later delete of its key. A GC
+    /// watermark is a pair of a cluster epoch and a timestamp. A version is too old in two cases:
+    /// - It was written in the watermark's epoch or earlier. All writes of those epochs are already on disk, so this is
+    ///   a late copy.
+    /// - Its timestamp is at or below the watermark's, as after a clock was set back. Causal keyspaces skip this check.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [self.state.closed(), self.gc.purged(partition)];
         watermarks
@@ -268,13 +272,15 @@ impl Node {
         self.state.closed().clock.max(self.gc.purged(partition).clock)
     }
 
-    /// The lower bound on timestamps that this node has promised to tombstone GC. New writes and hints must exceed it.
+    /// Returns the timestamp that all new writes and hints on this node must exceed. Tombstone GC relies on this lower
+    /// bound.
     pub(crate) fn promised_clock(&self) -> Hlc {
         self.gc.promised_clock.max(self.state.closed().clock)
     }
 
-    /// The epoch up to which this node has purged a partition's tombstones. `None` if the purge has not caught up with
-    /// the partition's GC watermark. Anti-entropy must not compare the partition until it has.
+    /// Returns the cluster epoch up to which this node has removed a partition's tombstones. Returns `None` while this
+    /// node's removal is not level with the limit that the cluster agreed on. Anti-entropy must skip the partition in
+    /// that case.
     pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
         let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
         let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
@@ -332,8 +338,8 @@ impl Node {
         }
     }
 
-    /// The next epoch for which this node must report to tombstone GC that it has no writes or hints left. `None` if no
-    /// report is due.
+    /// Returns the cluster epoch whose writes and hints this node must next report as finished, so that tombstone GC
+    /// can advance. It is two behind the current epoch. `None` if no report is due.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
@@ -426,15 +432,16 @@ impl Node {
         entries
     }
 
-    /// The log entry which reports that this node has no writes or hints left up to `watermark`.
+    /// Builds the Raft entry which reports that this node has no in-flight writes and no stored hints up to
+    /// `watermark`.
     fn drained_entry(&self, watermark: Watermark, now: Now) -> Entry {
         let (node, incarnation) = (self.me, self.incarnation);
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
         }
         // Tombstone GC uses the reported wall clock to decide which values have expired. So report the earlier of two
-        // times: the time now, and the time when this node left the watermark's epoch. If the clock jumps ahead for
-        // less than an epoch, one of the two is still correct, and no value is purged too early.
+        // clock readings: the current one, and the one taken when `watermark.epoch` ended on this node. A forward clock
+        // jump that lasts less time than one epoch affects only one reading, so no value is purged too early.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
         Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
@@ -445,8 +452,9 @@ impl Node {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// Tombstone GC needs each node to report that it has no writes or hints left from `epoch`. Returns the reason if
-    /// this process can never make that report.
+    /// Returns the reason why this process can never report that its writes and hints from `epoch` are finished:
+    /// tombstone GC is off, or the process started after that epoch. Otherwise returns `None`. Tombstone GC needs this
+    /// report from every node.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -470,8 +478,8 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // Refuse new hints with old timestamps first, and only then start the disk job that searches for old hints.
-        // Otherwise an old hint could arrive during the search and be missed.
+        // First raise the minimum timestamp for incoming hints to `watermark.clock`. Only then search the disk for
+        // hints that block tombstone GC. Otherwise such a hint could arrive during the search and be missed.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
         self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
@@ -508,9 +516,9 @@ impl Node {
     fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let watermark = self.state.watermark(partition);
         let horizon = self.state.horizon(watermark.epoch);
-        // If `horizon` is set, the purge also removes expired values and the tombstones of causal keyspaces. Earlier
-        // purges and earlier releases may have left the on-disk indexes of those incomplete. So a partition's first
-        // purge with a `horizon` scans all records instead of the indexes.
+        // `horizon` holds the cutoffs for purging expired values and the tombstones of causal keyspaces. The on-disk
+        // indexes may miss some of these, because of earlier purges or earlier releases. So a partition's first purge
+        // with a `horizon` scans all records instead of the indexes.
         let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
         let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
         let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();

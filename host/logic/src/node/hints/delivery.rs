@@ -29,9 +29,10 @@ impl Node {
         self.hints.next_wake(|owner, pending| self.is_deliverable(owner, pending))
     }
 
-    /// The node to deliver a hint to, normally the owner that missed the write. `None` if there is no receiver now.
+    /// Returns the node to deliver a hint to, or `None` if there is no receiver now.
     ///
-    /// If that owner has lost the partition, a hint that counted towards a quorum goes to a current owner.
+    /// The receiver is normally the node that missed the write. If that node no longer owns the key, only a hint that
+    /// was part of a sloppy quorum is redirected to a current owner.
     fn hint_receiver(&self, hint: &Hint) -> Option<NodeId> {
         let owner = hint.id.owner;
         if self.state.is_dropped(hint.key.keyspace) {
@@ -174,7 +175,8 @@ impl Node {
                 queue.pause = true;
                 queue.busy |= *refused == Refused::Busy;
             }
-            // A hint that counted towards a sloppy quorum stays pending after any refusal by the owner.
+            // The owner did not accept the write. This hint counted towards a sloppy quorum, so it must not be lost:
+            // keep it, and deliver it again later.
             _ if kept.counted => queue.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
                 // Drop the hint without scheduling anti-entropy. The partition move has copied the write to the new
@@ -206,10 +208,11 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // If the owner was busy, restart delivery at the first stored hint. Otherwise skip the refused hints, so
-            // that they don't block later hints. The next pass over the stored hints retries the refused ones.
+            // The owner refused some hints of the last batch. If it answered `Busy`, restart delivery at the first
+            // stored hint. For other refusals, move on, so that the refused hints don't block later ones. The next pass
+            // over the stored hints retries them.
             queue.after = queue.after.filter(|_| !busy);
-            // Pause only briefly if the busy owner accepted some hints.
+            // Shorten the pause before the next batch if the owner answered `Busy` but still accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
             queue.at += self.limits.hint_retry_ms * 1_000 / part;
         }

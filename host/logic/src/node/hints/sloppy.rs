@@ -73,7 +73,8 @@ impl Node {
         Ok((Spread { zones_min, zones }, ids[owners.len()..].to_vec()))
     }
 
-    /// Sends a sloppy write to fallback nodes: one for each acknowledgement that the write needs to reach its quorum.
+    /// Sends a sloppy write to fallback nodes. Uses one fallback node for each acknowledgement that the quorum still
+    /// lacks.
     pub(crate) fn call_fallbacks(&mut self, step: &mut Step<'_>, tag: Tag) {
         let is_open = |op: &&Op| op.waiter != Waiter::Replied;
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag).filter(is_open) else { return };
@@ -105,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Sends a write again to a fallback node that has reconnected without answering.
+    /// Resends a write to a fallback node after a reconnect, if that node has not answered the write yet.
     pub(crate) fn resend_to_fallback(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let owner = op.unanswered_fallbacks().find(|(node, _)| *node == peer).map(|(_, owner)| owner);
@@ -129,8 +130,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Tombstone GC requires each new hint to exceed a minimum timestamp. A restarted node learns that minimum
-            // only when it has registered with the cluster, so it refuses hints until then.
+            // Tombstone GC sets a minimum timestamp for new hints. A restarted node knows that minimum only after its
+            // start is recorded in the Raft log, so it refuses hints until then.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }

@@ -84,8 +84,8 @@ impl Node {
         }
         let living = self.state.members.keys().copied().filter(|node| self.state.has_living(*node));
         let nodes: Vec<NodeId> = living.filter(|node| !self.supports(*node, level)).collect();
-        // If all members run a release that supports the feature, the cluster is about to enable it. Answer `Busy`, so
-        // that the client retries.
+        // The request needs a feature that the cluster has not enabled yet. If all members run a release that supports
+        // it, it will be enabled soon, so answer `Busy` to make the client retry.
         let soon = OpError::Busy { operations: self.operations() as u64 };
         Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
     }
@@ -144,7 +144,7 @@ impl Node {
         if keyspace.typed() { self.check_level(PURGE_LEVEL) } else { Ok(()) }
     }
 
-    /// Rejects a put or a get in a keyspace with a data type.
+    /// Rejects a plain put or get if the keyspace stores CRDTs, which clients must access through CRDT operations.
     fn check_plain(&self, key: &Key) -> Result<(), OpError> {
         let keyspace = self.keyspace(key.keyspace)?;
         if !keyspace.typed() {

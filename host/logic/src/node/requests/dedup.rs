@@ -11,8 +11,9 @@
 //! several concurrent retries is applied.
 //!
 //! A retry does not wait for a replica that gossip declared dead before the operation was created. The creation time
-//! comes from the request id, if that is a UUIDv7. But such a replica may only be partitioned or paused, and may still
-//! receive an attempt. So after a pause or a reconnect, a node checks its waiting operations for duplicates too.
+//! comes from the request id, if that is a UUIDv7. But the skipped replica may only be partitioned or paused, and may
+//! later process the first attempt. So a node that resumes or reconnects treats its waiting operations as retries: it
+//! asks for receipts before it applies them.
 //!
 //! When a partition moves, its receipts stay on the former owner. So after a ring change the coordinator asks all
 //! members, until those receipts expire. The receipts of a removed member are lost. A retry of an operation from before
@@ -45,8 +46,8 @@ const PAUSE_US: MonoUs = 1_500_000;
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
 /// How often a coordinator asks a replica again whether it has already applied a retried CRDT operation.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
-/// The maximum number of rounds in which a retry tries to fence off other attempts of its operation. A round fails if a
-/// concurrent retry has a later fencing timestamp.
+/// The maximum number of times that a retried CRDT operation asks the replicas to reject its older attempts. It must
+/// ask again if a concurrent retry has a later timestamp.
 const CLAIMS_MAX: u8 = 3;
 
 /// A retried CRDT operation, while its coordinator asks the replicas whether an earlier attempt was applied.
@@ -55,14 +56,14 @@ pub(crate) struct DedupOp {
     request: Request,
     key: Key,
     action: ApplyAction,
-    /// The epoch in which the retry began.
+    /// The cluster epoch in which this node began to coordinate this retry of a CRDT operation.
     began: Epoch,
     id: ReceiptId,
     claim: Hlc,
     /// How many times this retry has sent a fencing timestamp to the replicas, to block other attempts of the same
     /// operation.
     claims: u8,
-    /// The replicas that have not yet reported whether they applied an earlier attempt.
+    /// The replicas that have not yet said whether they already applied this retried CRDT operation.
     unanswered: BTreeSet<NodeId>,
 }
 
@@ -75,16 +76,17 @@ pub(crate) struct DedupResult {
     /// The result of an earlier attempt: the dot of the version that it produced, and the current record of the replica
     /// that applied it. `None` if no replica has applied the operation.
     pub(crate) known: Option<(Dot, Record)>,
-    /// The epoch in which the retry began.
+    /// The cluster epoch in which this node began to coordinate this retry of a CRDT operation.
     pub(crate) began: Epoch,
 }
 
-/// This replica's state for deduplicating CRDT operations.
+/// This node's state for deduplicating retries of CRDT operations.
 ///
-/// For each retried operation, it holds the fencing timestamp (*claim*) of the latest attempt. The replica rejects
-/// attempts with an earlier timestamp. When the table is full, the oldest claim is evicted.
+/// It holds the timestamp (*claim*) of each retried operation's latest attempt, so that earlier attempts can be
+/// rejected. When the table is full, the oldest claim is evicted.
 ///
-/// It also records when the ring last changed, and which members are unreachable or were removed.
+/// It also records the last ring change, and the unreachable or removed members. These determine which nodes may have
+/// applied an earlier attempt.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
@@ -105,15 +107,16 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Creates an empty table for the fencing timestamps of up to `max` operations. A `max` of zero is treated as one.
+    /// Creates an empty table that tracks the latest attempt of up to `max` retried CRDT operations. A `max` of zero is
+    /// treated as one.
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let ring = (RingDigest::default(), 0);
         Self { max: max.max(1), latest, order, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
 
-    /// Blocks all attempts of an operation that are older than the fencing timestamp `claim`. If a later fencing
-    /// timestamp is already stored, returns that timestamp as the error.
+    /// Records `claim` as the timestamp of the latest attempt of the CRDT operation `id`. Attempts with earlier
+    /// timestamps are then rejected. If a later timestamp is already recorded, returns it as the error.
     fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
         match self.latest.insert(id, claim) {
             Some(latest) if latest > claim => {
@@ -148,7 +151,8 @@ impl DedupOp {
         self.began
     }
 
-    /// The error for a retry that timed out because some replicas did not report on its earlier attempts.
+    /// Returns the timeout error of a retried CRDT operation. It lists the replicas that never said whether they had
+    /// already applied the operation.
     pub(crate) fn timed_out(&self) -> OpError {
         OpError::EarlierAttempt { silent: self.unanswered.iter().copied().collect() }
     }
@@ -158,8 +162,9 @@ impl Node {
     /// Records when members were removed and when the ring changed. These times determine which nodes may have applied
     /// an earlier attempt of a retried operation.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // At startup there is no previous cluster state, so every member that was ever removed looks newly removed.
-        // Skip those that left more than `KEPT_MS` ago: retries are deduplicated only for that long.
+        // Record each newly removed member, because it may have applied an operation that a client will retry. At
+        // startup, every member that was ever removed looks newly removed. Ignore those that left more than `KEPT_MS`
+        // ago: retries are deduplicated only for that long.
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -224,7 +229,7 @@ impl Node {
         nodes
     }
 
-    /// Checks whether a CRDT operation may be a retry with an unknown outcome. If so, returns its deduplication id.
+    /// Returns the deduplication id of a CRDT operation, if an earlier attempt may already have applied the operation.
     pub(crate) fn needs_dedup(
         &self,
         step: &Step<'_>,
@@ -265,8 +270,8 @@ impl Node {
         Ok(())
     }
 
-    /// Asks all replicas to reject attempts of an operation that are older than a new fencing timestamp. That timestamp
-    /// is greater than `above`. Late answers to earlier fencing requests are ignored.
+    /// Gives a retried CRDT operation a new timestamp, greater than `above`. Asks all replicas to reject attempts of
+    /// the operation with earlier timestamps. Late answers to previous such requests are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.remove_op(tag) else { return };
@@ -279,8 +284,8 @@ impl Node {
         self.send_claim(step, tag);
     }
 
-    /// Sends a retry's deduplication request to the replicas that have not answered. A timer repeats this, as answers
-    /// get lost and replicas can be busy.
+    /// Asks replicas whether they already applied a retried CRDT operation. Skips those that have answered. A timer
+    /// repeats this, as answers get lost and replicas can be busy.
     pub(crate) fn send_claim(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
         let (key, id, claim) = (op.key.clone(), op.id, op.claim);
@@ -305,8 +310,9 @@ impl Node {
         }
     }
 
-    /// Makes this replica reject earlier attempts of a CRDT operation, and looks up whether it has already applied one.
-    /// The lookup goes through the write queue, so it sees all writes that were queued before it.
+    /// Checks whether the local replica has already applied a retried CRDT operation. From now on, the replica also
+    /// rejects attempts of that operation with a timestamp below `claim`. The check goes through the write queue, so it
+    /// sees all writes that were queued before it.
     fn dedup_local(
         &mut self,
         step: &mut Step<'_>,
@@ -329,7 +335,8 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a replica's report on earlier attempts of an operation. Returns false if `tag` belongs to no such query.
+    /// Handles a replica's answer on whether it already applied a retried CRDT operation. Returns false if `tag` does
+    /// not identify a retry that awaits such answers.
     pub(crate) fn dedup_answered(
         &mut self,
         step: &mut Step<'_>,
@@ -356,12 +363,13 @@ impl Node {
         true
     }
 
-    /// Ends the search for earlier attempts of a CRDT operation, and starts the operation's quorum read.
+    /// Stops asking the replicas whether they already applied a retried CRDT operation, and starts the quorum read of
+    /// its key.
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
         let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
         let dedup = DedupResult { claim: op.claim, known, began: op.began };
-        // The retry continues with a quorum read. That read is a new operation, so check the limit on running
-        // operations.
+        // Next, the retried CRDT operation reads the key's current state from a quorum. That read is a new operation,
+        // so check the limit on running operations.
         let running = self.operations();
         let begun = if running > 0 && running >= self.limits.operations_max {
             Err(OpError::Busy { operations: running as u64 })

@@ -83,7 +83,7 @@ impl Node {
             (Target::Key(key, _), _) => self.route_key(request, key, is_forwarded),
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
             (Target::Span(span), _) => Ok(self.route_span(span, is_forwarded)),
-            // This node coordinates every batch request itself, and later routes each item separately.
+            // A batch as a whole is never forwarded. This node splits it, and then routes each item on its own.
             (Target::Items(_), _) => Ok(Route::Local),
         }
     }
@@ -131,13 +131,13 @@ impl Node {
         self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), timestamp_min)
     }
 
-    /// Whether the request writes one value of a data type. Owners deduplicate the retries of such a write.
+    /// Whether the request modifies a single key in a CRDT keyspace. Owners deduplicate the retries of such a request.
     pub(crate) fn is_typed_write(&self, request: &Request) -> bool {
         let is_typed = |key: &Key| self.keyspace(key.keyspace).is_ok_and(Keyspace::typed);
         !request.operation.reads() && request.operation.key().is_some_and(is_typed)
     }
 
-    /// Starts a write to a data type. For a possible retry, the replicas are first asked about earlier attempts.
+    /// Starts a CRDT update. If the request may be a retry, first asks the replicas whether they already applied it.
     fn start_apply(
         &mut self,
         step: &mut Step<'_>,

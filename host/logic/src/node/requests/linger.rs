@@ -14,7 +14,7 @@ use crate::protocol::message::{ReadOutcome, Tag, WriteOutcome};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Success,
-    /// The operation timed out, so slow owners get no more time.
+    /// The operation timed out. The coordinator does not keep it open for late answers from owners.
     Deadline,
     /// The operation failed with an error other than a timeout.
     Failure,
@@ -31,7 +31,7 @@ impl Ending {
 }
 
 impl Node {
-    /// Ends an operation that has replied, or keeps it for the answers that may still arrive.
+    /// Called after the client got its reply. Ends the operation, or keeps it open to collect late answers from owners.
     pub(crate) fn linger(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(op) = self.ops.get(&tag) else { return };
         let (stays, stay_ms, bytes) = match &op.kind {
@@ -40,8 +40,8 @@ impl Node {
                 // owner reconnects during the wait, it gets the write too.
                 let late = |o: NodeId| o == self.me || self.is_linked(o);
                 let stays = ending != Ending::Deadline && op.holders() > 0 && op.unanswered().any(late);
-                // Keep the write operation while the local store is allocating the write's dot. Hints and retries need
-                // that dot.
+                // The local store assigns the write's dot as part of its disk write. Keep the operation open until that
+                // write ends, because hints and retries need the dot.
                 let stays = stays || op.is_allocating_dot();
                 (stays, self.limits.hint_after_ms, None)
             }
@@ -111,8 +111,8 @@ impl Node {
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
         if op.lacks_dot() {
-            // The write timed out while the local store was allocating its dot. If the allocation has now succeeded,
-            // store hints for the other owners.
+            // The client got a timeout while the local store was still assigning the write's dot. If the store has
+            // since succeeded, the write exists on this node only, so store hints for the other owners.
             op.answered_late(owner, outcome);
             self.remember_unknown(tag);
             self.end_op(step, tag, Ending::Deadline);

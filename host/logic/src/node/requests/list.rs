@@ -194,7 +194,8 @@ impl Node {
                 | (Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))), Role::WriteMerger) => {
                     return self.reject_busy(step, tag);
                 }
-                // The resolver failed, so the client gets the unmerged siblings, as in a single-key read.
+                // The conflict resolver plugin failed for this key of the listing. Return the key's unmerged siblings,
+                // as a get does.
                 _ => {}
             }
             listed.versions.retain(|version| !version.is_tombstone());
@@ -203,7 +204,8 @@ impl Node {
         self.extend_page(step, tag, found, stop);
     }
 
-    /// Adds merged keys to the page of results. Replies if the page is complete, and otherwise reads more keys.
+    /// Adds keys to a listing's page, after the owners' answers for them were merged. Replies if the page is complete,
+    /// and otherwise reads more keys.
     fn extend_page(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
         let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         match op.take(found, stop) {
@@ -246,7 +248,8 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
     (merges && versions.len() > 1).then(|| PluginInput::Merge(Box::new(replica::siblings(key, versions))))
 }
 
-/// Wraps the result of a CRDT query in one version for the client, with the timestamp of the latest state.
+/// Builds the version that returns the result of a CRDT query to the client. Its value is `answer`, and its timestamp
+/// is the highest among `states`.
 fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
     let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
     let (digest, expires_ms) = (value_digest(Some(&answer)), lineage::expires_ms(states.iter()));

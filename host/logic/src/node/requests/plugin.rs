@@ -8,9 +8,11 @@
 //! No plugin runs in this module, because a call may be slow. The writer thread applies operations
 //! ([`crate::replica`]). Plugin calls for reads run as a [`Job::Plugin`].
 //!
-//! A resolver merges siblings either on each read or on each write. If the first kind fails, the client gets the
-//! unmerged siblings. If the second kind times out or has no capacity during a read, the read fails. Its clients expect
-//! one value, and the unmerged siblings could show them a value that was concurrently deleted.
+//! If a merge-on-read resolver fails, the client gets the unmerged siblings.
+//!
+//! A merge-on-write resolver also runs during a read, when the owners' answers together contain siblings. If it then
+//! times out or has no capacity, the read fails. Clients of such a keyspace expect one value, and the unmerged siblings
+//! could show them a value that was concurrently deleted.
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
@@ -51,10 +53,10 @@ pub(crate) struct PluginOp {
 pub(crate) enum PluginCall {
     /// The resolver merges the siblings for a get.
     Merge,
-    /// The data type plugin answers this query of a client.
+    /// A request to run a client's read-only query on a CRDT. Holds the query.
     View(Bytes),
-    /// A CRDT operation, which the local store applies to the key's state. For a retry, the second field tells whether
-    /// a replica has already applied an earlier attempt.
+    /// A request to apply a CRDT operation to the key's state in the local store. The `DedupResult`, set for a retry,
+    /// tells whether a replica already applied the operation.
     Apply(ApplyAction, Option<DedupResult>),
 }
 
@@ -79,14 +81,16 @@ impl PluginOp {
         &self.request
     }
 
-    /// Whether the quorum read is done and the plugin runs.
+    /// Whether this client read has finished its quorum read, and now waits for the result of a CRDT or resolver
+    /// plugin.
     pub(crate) const fn awaits_plugin(&self) -> bool {
         self.pending.is_some()
     }
 }
 
 impl Node {
-    /// Starts a request that needs the plugin, with a quorum read of its key.
+    /// Starts a CRDT update, a CRDT query, or a get whose siblings a plugin merges. The first step is a quorum read of
+    /// the key.
     pub(crate) fn start_plugin_op(
         &mut self,
         step: &mut Step<'_>,
@@ -108,8 +112,8 @@ impl Node {
         Ok(())
     }
 
-    /// Starts the quorum read of an operation on a data type. For a retry, `dedup` reports whether a replica has
-    /// already applied the operation.
+    /// Starts the first step of a CRDT update: a quorum read of the key's current state. For a retry, `dedup` tells
+    /// whether a replica has already applied the update.
     pub(crate) fn read_for_apply(
         &mut self,
         step: &mut Step<'_>,
@@ -162,7 +166,8 @@ impl Node {
         }
     }
 
-    /// The current conflict policy of the keyspace that a running plugin request reads or writes.
+    /// Returns the current conflict policy of the keyspace that the client request `tag` accesses. `None` unless that
+    /// request is in progress and needs a CRDT or resolver plugin.
     fn plugin_policy(&self, tag: Tag) -> Option<Policy> {
         let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return None };
         self.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
@@ -258,17 +263,17 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
-        // If the client marked the request as a retry, every node checks it for duplicates. The client can then safely
-        // try another node, so it needs no "outcome unknown" error.
+        // Every node deduplicates a request that the client marked as a retry. The client can safely resend such a
+        // request to another node, so do not replace its error with "outcome unknown".
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Returns what this node did with an earlier attempt of a CRDT operation: it forwarded the attempt, or coordinated
-    /// it.
+    /// Returns how this node handled an earlier attempt of a CRDT operation, in two cases:
+    /// - It forwarded the attempt.
+    /// - It coordinated the attempt, and no longer owns the key.
     ///
-    /// Returns `None` if this node saw no earlier attempt. Also returns `None` if this node coordinated the attempt and
-    /// still owns the key.
+    /// Otherwise returns `None`.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
@@ -276,8 +281,9 @@ impl Node {
     }
 }
 
-/// Replaces an error that implies "nothing was written" with `unknown`, if an earlier attempt may have written.
-/// Otherwise the client would try another node, which would apply the operation a second time.
+/// Chooses the error for a failed CRDT operation. The argument `unknown` holds an "outcome unknown" error if an earlier
+/// attempt may have written. It replaces an `error` that implies "nothing was written". Otherwise the client would try
+/// another node, which would apply the operation a second time.
 pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpError {
     let denies = matches!(
         error,
@@ -324,7 +330,7 @@ pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
     }
 }
 
-/// Where an earlier attempt of an operation ran.
+/// How this node handled an earlier attempt of a retried CRDT operation: it forwarded or coordinated the attempt.
 pub(crate) enum EarlierAttempt {
     /// This node forwarded an earlier attempt of the retried operation to an owner of the key.
     Forwarded,

@@ -56,7 +56,8 @@ impl Repairs {
 }
 
 impl Node {
-    /// Repairs the stale owners that a successful read has found so far. An owner gets each merged record at most once.
+    /// Performs read repair after a successful read: sends the merged record to the owners that answered with stale
+    /// data. Repeated calls do not send the same record to an owner twice.
     pub(crate) fn read_repair(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         if ending != Ending::Success {

@@ -3,9 +3,11 @@
 //! A watcher polls one owner of a partition. That owner keeps an in-memory log of recently changed keys. It reads those
 //! keys from its own store, so the watcher gets the versions of a key in order.
 //!
-//! If the log does not reach back to the watcher's cursor, the owner rescans the watched keys (a *replay*). It reads
-//! them from a quorum, and stores the versions that it lacks. The cursor also holds a tombstone GC watermark, up to
-//! which the watcher has all versions. A replay returns only newer versions.
+//! If the log does not reach back to the watcher's cursor, the owner rescans the watched keys (a *replay*). The owner
+//! reads them from a quorum, and stores the versions that it lacks.
+//!
+//! The cursor also records a point in time up to which the watcher has received all versions. That point is a tombstone
+//! GC watermark, because no older write can still arrive. A replay returns only newer versions.
 
 mod log;
 
@@ -58,8 +60,8 @@ impl Watches {
 pub(crate) struct WatchOp {
     poll: Poll,
     reset: bool,
-    /// The number of unfinished local writes that copy missing versions from other owners. The node answers the watch
-    /// request only after these writes.
+    /// Number of pending local writes that store versions this node lacked. The reply to this watch request waits for
+    /// them, so that the watcher never gets an older version later.
     writes: usize,
     answer: Option<Polled>,
 }
@@ -200,8 +202,8 @@ impl Node {
         }
     }
 
-    /// Copies to the local store the versions that a watch's quorum read found only on other owners. Without the copy,
-    /// this node could later store an older, delayed write, and send it to a watcher that has seen the newer version.
+    /// Stores the versions that other owners returned for a watch request and that this node lacks. Otherwise this node
+    /// could later accept an older, delayed write. The watcher would then get the old version after the new one.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -216,9 +218,9 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // A version below the tombstone GC watermark may have been deleted, and its tombstone purged. Copying it
-            // here could resurrect it, so leave it to anti-entropy. Answer `Busy`, so that the watcher retries until
-            // anti-entropy has run.
+            // Do not store another owner's version locally if it is below the tombstone GC watermark. It may have been
+            // deleted and its tombstone purged, so storing it could resurrect it. Leave it to anti-entropy, and answer
+            // `Busy`, so that the watching client retries until anti-entropy has run.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -226,8 +228,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Each missing version is stored by a separate write. The local versions that they supersede must stay
-            // until all of them are stored. So only the last write deletes the superseded versions.
+            // Each version that this node lacks is stored by a separate write. The superseded local versions must stay
+            // until all new versions are stored, so only the last write deletes them.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }
@@ -236,8 +238,8 @@ impl Node {
         }
     }
 
-    /// Handles the outcome of a local write that copied a missing version from another owner for a watch request.
-    /// [`Self::catch_up`] starts these writes.
+    /// Handles the outcome of a local write started by [`Self::catch_up`]. Such writes bring this node's store up to
+    /// date before it answers a watch request.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;

@@ -28,7 +28,7 @@ use bytes::Bytes;
 pub(crate) enum Update {
     Put(Bytes),
     Delete,
-    /// A CRDT operation, and the result of the quorum read to which it is applied.
+    /// A CRDT operation and its input: the key's current state, as read from a quorum.
     Apply(ApplyAction, ApplyInput),
 }
 
@@ -44,16 +44,16 @@ pub(crate) struct ApplyInput {
 
 impl ApplyInput {
     /// Prepares a CRDT operation for the local store. Returns three values:
-    /// - the operation with its input versions,
+    /// - the operation, together with the CRDT states to apply it to,
     /// - the causal context that the resulting write supersedes,
-    /// - for a retry, the timestamp that fences off earlier attempts.
+    /// - for a retry, its timestamp. Replicas reject older attempts of the same operation.
     fn apply(self, mut apply: Apply) -> (Apply, Context, Option<Hlc>) {
         let Self { versions: mut seen, mut context, dedup, .. } = self;
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
             apply.action = ApplyAction::Rewrite(dot);
-            // A replica has applied an earlier attempt, and has sent its record. Merge that record with the versions of
-            // the quorum read. Drop each version that the other side has superseded.
+            // A replica has already applied this retried CRDT operation, and has sent its record. Merge that record
+            // with the versions from the quorum read. Keep only the versions that neither source has superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -141,8 +141,8 @@ impl Node {
         Ok(())
     }
 
-    /// Builds the instruction with which the local store applies a CRDT operation. The versions from the quorum read
-    /// are added later.
+    /// Builds the request that tells the local store to apply a CRDT operation. The key's current CRDT states, read
+    /// from a quorum, are added to this request later.
     fn new_apply(&self, now: Now, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
         Apply {
             connection: request.connection,
@@ -171,13 +171,15 @@ impl Node {
                 apply.action = ApplyAction::Rewrite(dot);
             }
         } else if op.policy.causal && op.superseded.covers(dot) {
-            // The client's causal context covers the earlier attempt, so the client has read that version and now
-            // overwrites it. This is a new write, and must not reuse the earlier dot.
+            // The client reuses a request id, but its causal context covers the version that this id already wrote. So
+            // the client has read that version and now overwrites it. This is a new write, and must not reuse the
+            // earlier dot.
         } else if self.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
             op.supersede_skipped(skipped);
         } else {
-            // Owners no longer accept the epoch of the earlier attempt. Repeat the write with a later timestamp.
+            // Owners refuse writes from the first attempt's epoch by now, so its version can't be reused. Write a
+            // version in the current epoch, with a later timestamp so that it wins over the first attempt.
             let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
             op.resume(Version { dot, written, ..op.version.clone() }, false);
             op.supersede_skipped(skipped);
@@ -237,9 +239,9 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // Once the client has its reply, send the write as a repair, which an owner does not refuse for having a newer
-        // version. That check only ensures that a write's timestamp exceeds those of all earlier acknowledged writes.
-        // After the reply, the check is no longer needed.
+        // An owner refuses a client's write if it already stores a newer version. This ensures that a write's timestamp
+        // exceeds those of all earlier acknowledged writes. Once the client has its reply, that is no longer needed, so
+        // send the write as a repair, which skips the check.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -260,8 +262,8 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // If the local store is too busy for the write, count its refusal only now, after the write was sent to the
-        // peers. The refusal may end the operation, and the peers would then never get the write.
+        // If the local store was too busy for the write, count that as a failed vote in the quorum only now, after
+        // sending to the peers. Counting it earlier could end the operation before the peers got the write.
         if refused {
             self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
@@ -269,7 +271,8 @@ impl Node {
 
     /// Handles the answer of an owner or a fallback node to a write. Replies to the client once the quorum is decided.
     ///
-    /// Deduplication, hint delivery and read repair get the same type of answer, and are dispatched from here.
+    /// The same message type also answers hint deliveries, read repairs, and duplicate checks for retried CRDT
+    /// operations. This function passes those answers to their handlers.
     pub(crate) fn on_written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
         let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             if !self.dedup_answered(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
@@ -281,8 +284,9 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // An owner that reports the highest possible timestamp has a corrupt record. No retry could exceed that
-        // timestamp, so count the owner's answer as a refusal.
+        // A write that is refused as stale is retried with a timestamp above the stored one. If the owner reports
+        // `Hlc::LAST` or more, its record is corrupt and no retry can exceed it. So count the answer as a final
+        // refusal.
         let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -308,13 +312,14 @@ impl Node {
         }
     }
 
-    /// Restarts a write in the current epoch, with a timestamp greater than `above`. Late answers to the earlier
-    /// attempt are ignored.
+    /// Restarts a write in the current epoch, with a timestamp greater than the argument `above`. Late answers to the
+    /// first attempt are ignored.
     ///
-    /// The version normally gets a new dot, and its later timestamp makes it win over the earlier attempt.
+    /// The version normally gets a new dot, and its later timestamp makes it win over the first attempt.
     ///
-    /// In a causal keyspace the version keeps its dot. A client may already have read and overwritten the earlier
-    /// attempt. With a new dot, the overwritten value would come back as a sibling.
+    /// In a keyspace with causal contexts, the version keeps its dot. A client may already have read this write and
+    /// overwritten it. That overwrite supersedes only the old dot, so under a new dot this write's value would come
+    /// back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));

@@ -1,4 +1,4 @@
-//! Answers that were lost with a closed stream are requested again when the peer reconnects, without waiting for a
+//! Tests that a node repeats its unanswered requests as soon as a disconnected peer reconnects, without waiting for a
 //! timeout.
 
 use crate::model::id::NodeId;

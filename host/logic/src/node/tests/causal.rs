@@ -31,7 +31,7 @@ fn seen() -> Context {
     [7, 8].map(|counter| Dot { node: N2, incarnation: Incarnation(2), counter }).into_iter().collect()
 }
 
-/// Node 1 of a cluster in which all three nodes own every key.
+/// Creates the node under test: node 1 of a cluster in which all three nodes own every key.
 fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }

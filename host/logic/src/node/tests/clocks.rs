@@ -25,7 +25,8 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// Reports a peer whose hybrid clock is `by_ms` ahead, and whose wall clock is correct.
+/// Feeds the node under test a fake clock reading from `peer`. The hybrid clock is `by_ms` ahead, and the wall clock is
+/// correct.
 fn ahead(solo: &mut Solo, peer: NodeId, by_ms: u64) {
     let wall_ms = solo.now.wall_ms;
     solo.feed(Input::Clock { from: peer, clock: Clocks { hybrid: Hlc::from_ms(wall_ms + by_ms), wall_ms } });

@@ -51,7 +51,8 @@ fn none() -> WriteOutcome {
     WriteOutcome::DedupAnswer(None)
 }
 
-/// Answers the quorum read of a CRDT operation. Returns the CRDT action that the node then sends to its local store.
+/// Simulates the owners' answers to the quorum read that precedes a CRDT update. Returns what the node under test then
+/// asks its local store to apply.
 fn applied(solo: &mut Solo, effects: &[Effect], held: &Record) -> Option<ApplyAction> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
@@ -78,7 +79,8 @@ fn a_retry_is_applied_when_no_owner_has_applied_it() {
     assert_eq!(to, [N2, N3]);
     assert_eq!(solo.feed(done(own_write(&out).0, Outcome::Written(none()))), []);
     assert_eq!(solo.written(N2, tag, none()), []);
-    // Node 3 has not answered the deduplication query, so the coordinator resends the query to node 3 only.
+    // Node 3 has not said whether it already applied the retried operation, so the coordinator asks again, and asks
+    // only node 3.
     let again = solo.after(150);
     assert_eq!(asked(&again).0, [N3]);
     let out = solo.written(N3, tag, none());
@@ -92,8 +94,8 @@ fn a_retry_that_one_owner_has_applied_is_not_applied_again() {
     let theirs = Record::of(version(3, 40, Hlc(9), Some("3/1/40 a")));
     let dot = theirs.versions()[0].dot;
     let out = solo.written(N3, asked(&out).1, WriteOutcome::DedupAnswer(Some((dot, theirs.clone()))));
-    // Node 3 has reported that it applied the operation. The retry then does a quorum read, which only the two other
-    // owners answer. Neither of them has a record of the key.
+    // Only node 3 has applied the retried CRDT operation. Let the two other owners answer the quorum read with empty
+    // records, so that the coordinator must use node 3's record.
     let job = out.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
     solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
     let peer = sends(&out)[0].0;
@@ -154,8 +156,8 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
-    // Node 2 rejects the deduplication query, because node 2 has seen a retry with a later timestamp. This node then
-    // repeats the query with an even later timestamp.
+    // This node asks node 2 whether the operation was already applied. Node 2 refuses, because it has seen a competing
+    // retry with a later timestamp. The latest retry wins, so this node asks again with an even later timestamp.
     let out = solo.written(N2, tag, refusal);
     assert!(asked(&out).2 > later);
 }
@@ -183,8 +185,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Submits a retry of a CRDT operation that no member has applied. According to its request id, the client created the
-/// operation `made_ms` after the start of the test. Returns the error, or `None` if the retry proceeds.
+/// Submits a retried CRDT operation, and lets every replica answer that it has not applied it. The request id is a
+/// UUIDv7 with a time `made_ms` after the start of the test. Returns the error, or `None` if the retry proceeds.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });

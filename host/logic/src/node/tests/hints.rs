@@ -35,7 +35,7 @@ impl Fixture {
         Self { solo: Solo::bounded(1, &formed(3, (3, 2, 2)), limits), disk: Disk::default() }
     }
 
-    /// Runs the disk jobs on hints that the node has emitted, and returns the node's other effects.
+    /// Executes the hint reads and writes among `effects` on the test's store. Returns the node's other effects.
     fn work(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut others = Vec::new();
         for effect in effects {
@@ -261,8 +261,8 @@ fn a_refused_hint_does_not_block_the_others() {
 fn an_unanswered_window_is_sent_again() {
     let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
     let lost = fixture.link(true);
-    // The node does not resend an unacknowledged hint after `hint_retry_ms`. The timeout for the acknowledgement is
-    // longer, to allow for large values.
+    // Check that `hint_retry_ms` alone is too short to trigger a resend. The node first waits for the acknowledgement,
+    // and that timeout is longer, to allow for large values.
     assert_eq!(fixture.after(Limits::default().hint_retry_ms), []);
     assert_eq!(fixture.after(Limits::default().sync_answer_ms), [], "a pause follows");
     assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"1"]);

@@ -24,7 +24,8 @@ impl TestCluster {
         self.feed(NodeId(node), Input::Client { ticket: Ticket(ticket), request });
     }
 
-    /// Holds back and returns the writes for one node, and delivers all other messages.
+    /// Delivers all pending messages except the writes addressed to node `late`. Returns those writes, so that the test
+    /// can deliver them later.
     fn deliver_but(&mut self, late: NodeId) -> Wire {
         let is_late =
             |(_, to, message): &(NodeId, NodeId, Message)| *to == late && matches!(message, Message::Write { .. });
@@ -54,8 +55,8 @@ fn put(value: &'static str, deadline_ms: u64) -> Request {
     Request { quorum: Some(3), deadline_ms: Some(deadline_ms), request_id, ..Request::new(operation) }
 }
 
-/// Nodes 1 and 2 store the value `A`, and a client reads it. Then the value `B` overwrites `A` on all three nodes.
-/// Returns the cluster, and the delayed message that writes `A` to node 3.
+/// Sets up a late write. The value `A` reaches nodes 1 and 2, but its message to node 3 is held back. A client reads
+/// `A`, and then `B` is written to all three nodes. Returns the cluster and the held-back message.
 fn overwritten(deadline_ms: u64) -> (TestCluster, Wire) {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.submit(1, 1, put("A", deadline_ms));

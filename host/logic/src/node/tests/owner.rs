@@ -110,7 +110,8 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_eq!(ask(&mut solo, Epoch(1), ours), None, "the read goes to the disk");
     assert_eq!(ask(&mut solo, Epoch(1), RingDigest(!ours.0)), found(other.clone()));
     assert_eq!(solo.node.take_forked(), [N2].into());
-    // The ring changes in epoch 2. For a request from epoch 1, the owner still expects the hash of epoch 1's ring.
+    // Each request carries its epoch and a hash of the coordinator's ring. The ring changes in epoch 2, but the owner
+    // still checks a request from epoch 1 against the old ring's hash.
     let next = State { epoch: Epoch(2), keyspaces: Default::default(), ..state.clone() };
     solo.set_state(&next);
     assert_ne!(next.ring_digest(), ours);
@@ -150,8 +151,8 @@ fn queued_large_values_are_bounded_in_bytes() {
     let Effect::Disk(Job::Write(job)) = &jobs[0] else { panic!("{jobs:?}") };
     solo.feed(done(job.job, Outcome::Written(WriteOutcome::Stored)));
     assert!(matches!(write(&mut solo, 1)[..], [Effect::Disk(Job::Write(_))]));
-    // An owner queues writes from a later epoch until it reaches that epoch. The values of the queued writes count
-    // towards the memory limit.
+    // The node is in cluster epoch 1, so it queues writes from epoch 2 until it gets there. Their values count towards
+    // the memory limit for pending writes.
     assert_eq!((write(&mut solo, 2), write(&mut solo, 2)), (vec![], vec![]));
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
@@ -167,8 +168,8 @@ fn an_owner_with_a_full_disk_queue_answers_busy() {
     assert_eq!(outcome(&solo.receive(N2, write_of(&key("k"), fresh(0), true))), refused(Refused::Busy));
 }
 
-/// A new owner answers "no record" for every key until it has fetched the partition. Scrub must not trust that answer,
-/// and replace a damaged record with an empty one.
+/// Tests that scrub never replaces a damaged record with an empty answer from a new owner. A new owner answers "no
+/// record" for every key until it has fetched the partition.
 #[test]
 fn scrub_does_not_restore_an_empty_record_from_a_future_owner() {
     let mut state = formed(1, (1, 1, 1));

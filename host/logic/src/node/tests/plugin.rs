@@ -1,4 +1,4 @@
-//! Tests of operations and views on data types.
+//! Tests of updates and read-only queries on CRDTs that plugins implement.
 
 use super::solo::{Solo, own_read, own_write, reply, sends, tag};
 use crate::cluster::{PURGE_LEVEL, State};
@@ -40,7 +40,8 @@ fn theirs() -> Record {
     Record::of(version(2, 7, Hlc(9), Some("2/2/7 x")))
 }
 
-/// Answers the quorum read that precedes a plugin call. The local store has no record, and another owner has one.
+/// Simulates the answers to the quorum read with which a CRDT request starts. The local store has no record, and
+/// another owner has one.
 fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
     let job =
         effects.iter().find_map(|e| if let Effect::Disk(Job::Read(job)) = e { Some(job.job) } else { None }).unwrap();
@@ -50,7 +51,7 @@ fn read(solo: &mut Solo, effects: &[Effect]) -> Vec<Effect> {
     solo.found(to, tag, ReadOutcome::Record(theirs()))
 }
 
-/// The result of the local write among `effects`.
+/// Finds the local disk write among the node's outputs, and returns a fake result for its CRDT operation.
 fn applied(effects: &[Effect]) -> WriteOutcome {
     let job = effects.iter().find_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job) } else { None });
     crate::testing::applied(job.unwrap(), 40, "2/2/7 x\n1/1/40 a", theirs().context())
@@ -220,15 +221,16 @@ fn a_quarantined_data_type_is_not_called_and_its_data_stays() {
     let mut state = formed(3, (3, 2, 2));
     let mut solo = Solo::member(1, &state);
     let quarantined = Err(OpError::Type { error: TypeError::Quarantined("tally".into()) });
-    // The data type plugin is quarantined (stopped after repeated failures) while two requests wait for their quorum
-    // reads.
+    // Start two requests. Before answering their quorum reads, quarantine the CRDT plugin, as if it had failed
+    // repeatedly.
     let in_flight = [solo.submit(apply("a")), solo.submit(view())];
     state.keyspaces.get_mut(&TALLIES).unwrap().quarantined = true;
     solo.set_state(&state);
     for out in in_flight {
         let out = read(&mut solo, &out);
         assert_eq!(reply(&out), Some(quarantined.clone()));
-        // The plugin is stopped, so no job may call it. Read repair may still cause a plain local write.
+        // Check that the node starts no work that calls the quarantined CRDT plugin. A write for read repair is
+        // allowed, because it does not call the plugin.
         let asks = |effect: &Effect| {
             matches!(effect, Effect::Disk(Job::Plugin(_)) | Effect::Disk(Job::Write(WriteJob { apply: Some(_), .. })))
         };

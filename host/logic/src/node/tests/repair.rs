@@ -51,7 +51,7 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
 }
 
 /// Runs a get for which node 1's store returns `mine`, and another owner has the version `theirs`. Returns that owner's
-/// id, and the effects that node 1 emits last.
+/// id, and node 1's outputs after it receives that owner's full record.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };

@@ -67,8 +67,8 @@ fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     );
 }
 
-/// The epoch advances twice during a read, and the keyspace's R grows. The answers so far may no longer form a quorum,
-/// so the coordinator must restart the read.
+/// Tests that the coordinator restarts a read if the epoch advances twice during the read and the keyspace's R grows.
+/// The answers so far may no longer form a quorum.
 #[test]
 fn a_read_restarts_if_its_quorum_may_have_grown() {
     let mut state = formed(5, (5, 2, 4));

@@ -183,7 +183,8 @@ fn a_fallback_node_acknowledges_a_stored_hint_and_delivers_it() {
         other => panic!("{other:?}"),
     };
     assert_eq!(to, a);
-    // A hint that counted towards a quorum is kept after any refusal, until the owner has stored the write.
+    // Let the owner refuse the delivered hint. The node must keep the hint until the owner stores it, because the hint
+    // counted towards a quorum.
     solo.written(a, tag, WriteOutcome::Refused(Refused::TooManySiblings));
     assert_eq!(solo.node.hints().count(), 1);
 }

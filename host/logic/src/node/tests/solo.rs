@@ -122,7 +122,7 @@ impl Solo {
         self.feed(Input::Tick)
     }
 
-    /// Reports success for the local disk write that the node has started.
+    /// Simulates the successful completion of the node's local disk write. Returns the node's resulting outputs.
     pub(super) fn store_local(&mut self, effects: &[Effect]) -> Vec<Effect> {
         let job = own_write(effects).0;
         self.feed(done(job, Outcome::Written(WriteOutcome::Stored)))
@@ -135,7 +135,7 @@ impl Solo {
         empty && node.early.is_empty() && node.ops_bytes == 0
     }
 
-    /// Whether the node has replied to all requests, and waits for no slow owner and no read repair.
+    /// Whether the node has finished all work on requests, including read repairs and waiting for slow owners.
     pub(super) fn is_quiet(&self) -> bool {
         let node = &self.node;
         self.is_idle() && node.ops.is_empty() && node.lingering_bytes == 0 && node.repairs.len() == 0
@@ -177,7 +177,8 @@ pub(super) fn own_read(effects: &[Effect]) -> JobId {
     job.expect("a read job")
 }
 
-/// Extracts the tag of the first request that the node sent to a peer.
+/// Finds the first read, write or forwarded request to a peer among the node's outputs. Returns its tag, the id that
+/// the answer must repeat.
 pub(super) fn tag(effects: &[Effect]) -> Tag {
     let tag = sends(effects).into_iter().find_map(|(_, message)| match message {
         Message::Write { tag, .. } | Message::Read { tag, .. } | Message::Forward { tag, .. } => Some(tag),
@@ -186,7 +187,8 @@ pub(super) fn tag(effects: &[Effect]) -> Tag {
     tag.expect("a request to a peer")
 }
 
-/// Builds the message in which a coordinator sends `version` to an owner. The request tag is always 77.
+/// Builds a test message in which a coordinator sends `version` to an owner. The message id (`tag`) is the arbitrary
+/// constant 77.
 pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
     let (superseded, durability) = (crate::model::context::Context::default(), crate::port::Durability::Sync);
     let (ordered, ring_digest) = (false, RingDigest::default());

@@ -40,7 +40,8 @@ fn polled(cluster: &mut TestCluster) -> Polled {
     }
 }
 
-/// Polls until no changes remain. Returns each event as `reset`, `sort key=value`, or `sort key=` for a delete.
+/// Polls until no changes remain. Returns each event as a string: `reset`, `K=V` for a write, or `K=` for a delete. `K`
+/// is the sort key and `V` is the value.
 fn read(cluster: &mut TestCluster, node: u64, cursor: &mut Cursor) -> Vec<String> {
     let mut events = Vec::new();
     loop {

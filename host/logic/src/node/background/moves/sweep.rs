@@ -11,8 +11,8 @@ use core::mem::take;
 /// The progress of deleting the records of dropped keyspaces.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// The number of dropped keyspaces seen so far. When the cluster reports more, this node schedules another
-    /// deletion.
+    /// Number of dropped keyspaces that this node knows of. When the cluster's count is higher, this node schedules the
+    /// deletion of their records.
     dropped: u32,
     /// When to delete the next batch of records of dropped keyspaces; `None`: no deletion is scheduled.
     at: Option<MonoUs>,

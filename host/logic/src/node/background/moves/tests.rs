@@ -47,7 +47,8 @@ fn growing_within(limits: &Limits) -> TestCluster {
 /// within this time.
 const KEPT_MS: u64 = 60_000;
 
-/// Four nodes, of which three still retain the partitions that moved to the fourth.
+/// Builds a test cluster that has grown from three nodes to four. The three old nodes have not yet deleted their copies
+/// of the partitions that moved.
 fn grown() -> TestCluster {
     let mut cluster = growing_within(&Limits { move_keep_ms: KEPT_MS, ..limits() });
     for id in 1..=3 {
@@ -97,8 +98,8 @@ fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     check_everything_is_where_it_belongs(&cluster);
 }
 
-/// To free the space of deleted keys, a storage engine rewrites the live data that is stored next to them. If a node
-/// deletes its partitions in key order, the engine rewrites each part of the disk only once.
+/// Tests that a node deletes its partitions in key order. To free the space of deleted keys, a storage engine rewrites
+/// the live data next to them. In key order, it rewrites each part of the disk only once.
 #[test]
 fn a_node_drops_partitions_one_at_a_time_in_key_order() {
     let mut cluster = growing();
@@ -178,7 +179,7 @@ fn a_leaving_node_hands_over_its_records_before_it_is_removed() {
     assert!(holders(&cluster, &lonely).contains(&NodeId(4)), "a leaving node does not drop its records");
 }
 
-/// Requests another replication factor for a keyspace.
+/// Requests that a keyspace's replication factor change to `copies`.
 fn alter(cluster: &mut TestCluster, keyspace: KeyspaceId, copies: u8) {
     let Copies { n, r, w } = Copies::majority(copies);
     let keyspace = Keyspace { n, r, w, ..cluster.state.keyspaces[&keyspace].clone() };
@@ -215,8 +216,8 @@ fn narrowing() -> (TestCluster, Vec<Key>) {
     (cluster, keys)
 }
 
-/// Delivers the held-back results of the disk jobs that delete partitions. If `all` is false, node 4's jobs report that
-/// more records remain.
+/// Completes the partition deletions that the test has paused, by giving each node its disk result. If `all` is false,
+/// fakes a partial deletion on node 4, the node under test: its results say that records remain.
 fn complete_drops(cluster: &mut TestCluster, all: bool) {
     for (node, partition, mut done) in core::mem::take(cluster.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -236,7 +237,7 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     let (mut cluster, keys) = narrowing();
     cluster.apply(&Entry::Change { request: ChangeRequest::Leave { node: NodeId(4), dead: false }, seen: None });
     cluster.apply_due();
-    // Let node 4's deletion advance one batch at a time. Between the batches, node 4 checks which partitions it still
+    // Let node 4 delete its records one batch at a time. Between the batches, node 4 checks which partitions it still
     // stores.
     for _ in 0..100 {
         cluster.advance(100);

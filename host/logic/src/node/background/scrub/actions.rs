@@ -23,7 +23,7 @@ impl Node {
         self.scrub.faults.iter()
     }
 
-    /// Borrows the scrubber together with the node state that it reads.
+    /// Returns a mutable reference to the scrubber, and a view of the node state that the scrubber needs.
     fn scrubber(&mut self, now: Now) -> (&mut Scrubber, NodeContext<'_>) {
         let context = NodeContext {
             now,

@@ -37,7 +37,7 @@ pub struct DiskFault {
     /// The hash of the record's storage key ([`crate::index::digest::key_hash`]); `None` if the record is not known.
     pub key: Option<u64>,
     pub kind: FaultKind,
-    /// When the fault was found, in Unix milliseconds.
+    /// The time at which scrub found the corrupt or unreadable data, in Unix milliseconds.
     pub found_ms: u64,
     /// When the data was restored from the other owners, in Unix milliseconds; `None`: not yet.
     pub restored_ms: Option<u64>,

@@ -39,7 +39,7 @@ pub(super) struct FetchAnswer {
 }
 
 impl Scrubber {
-    /// Whether a response with this tag belongs to the fetch of a damaged record.
+    /// Whether `tag` is the id of a pending request to other owners for their copies of a corrupt record.
     pub(crate) fn is_fetching(&self, tag: Tag) -> bool {
         self.fetches.contains_key(&tag)
     }
@@ -59,8 +59,8 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Do not ask owners that were declared dead, because waiting for them would deadlock. Only a partition move
-        // replaces a dead owner, and that move waits until this damaged record is restored.
+        // Request copies of the damaged record only from owners that were not declared dead. Waiting for a dead owner
+        // would deadlock: only a partition move replaces that owner, and the move waits until the record is restored.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -95,7 +95,8 @@ impl Scrubber {
         self.add_damaged(key, node.now.mono_us + node.limits.hint_retry_ms * 1_000);
     }
 
-    /// Handles an owner's response. After the last response, returns the disk job that restores the record.
+    /// Handles an owner's response to a request for its copy of a corrupt record. After the last response, returns the
+    /// action that replaces the corrupt record on disk.
     pub(super) fn fetch_answered(
         &mut self,
         node: &mut NodeContext<'_>,

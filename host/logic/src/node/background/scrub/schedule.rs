@@ -18,10 +18,10 @@ enum Task {
     StartFetch,
     /// Compare a partition with its other owners, because the local records may be corrupt.
     Compare(PartitionId),
-    /// Compare the partition of the next restored record with the other owners. The record may lack writes that were in
-    /// flight while it was restored, and those writes have ended by now.
+    /// Run anti-entropy on the partition of a record that was repaired after corruption. This fetches the writes that
+    /// were in flight during the repair. The task is due once those writes have ended.
     CompareRestored,
-    /// Record on disk that restored records have been verified: they lack no acknowledged write.
+    /// Remove the on-disk "unverified" marks of repaired records, now that anti-entropy has brought them up to date.
     TrustComplete,
     /// Reread a bucket that looked damaged in a scan, to rule out a concurrent write as the cause.
     CheckSuspect,
@@ -40,7 +40,8 @@ impl Scrubber {
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
-        // The list of restored records is sorted by due time, so the first unverified record is the next to verify.
+        // Each record that was repaired after corruption needs one anti-entropy check. The queue is sorted by the time
+        // of that check, so take the first record whose check has not started.
         let restored = self.restored.iter().find(|restored| !restored.is_compared);
         let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });

@@ -133,8 +133,8 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
         cluster.disk(id).restart();
         scrub(&mut cluster, id);
     }
-    // Allow time for anti-entropy. The first owner to restore the damaged record can't serve the record until
-    // anti-entropy has verified it.
+    // Allow time for anti-entropy. The node that repairs its record first may get an outdated copy, so it serves the
+    // record only after anti-entropy.
     cluster.advance(180_000);
     assert!([2, 3].iter().all(|id| holds_all(&cluster, *id)) && cluster.are_equal());
 }

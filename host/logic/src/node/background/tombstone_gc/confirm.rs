@@ -34,12 +34,13 @@ enum Phase {
 /// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The epoch that the comparisons must confirm. Once the owners have identical records up to this epoch, tombstone
-    /// GC may purge the partition up to it. Zero until the first comparison starts.
+    /// The cluster epoch up to which tombstone GC may purge the partition, once anti-entropy has shown that all owners
+    /// have the same records. Zero until that anti-entropy starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
-    /// When the next comparison of the partition is due. It is also the sort key in `TombstoneGc::due`.
+    /// The time of the partition's next anti-entropy session with another owner. This time is also the sort key in
+    /// `TombstoneGc::due`.
     due: MonoUs,
 }
 
@@ -48,8 +49,8 @@ impl Node {
     pub(super) fn confirm_cluster(&mut self, step: &Step<'_>) {
         let now = step.now.mono_us;
         if self.gc.changes != self.state.changes {
-            // A ring change has begun, so partitions may have new owners. Discard the comparisons made with the earlier
-            // owners.
+            // A ring change has begun, so partitions may have new owners. Forget which owners each partition was
+            // already synced with.
             self.gc.changes = self.state.changes;
             for partition in self.gc.confirming.keys().copied().collect::<Vec<_>>() {
                 self.unconfirm(partition);
@@ -70,8 +71,8 @@ impl Node {
         }
     }
 
-    /// Whether tombstone GC needs this node to compare the partition with the other owners. Always false during a
-    /// partition move, and while a former owner still has a copy.
+    /// Whether this node must run anti-entropy on the partition before its tombstones can be purged. Always false
+    /// during a partition move, and while a former owner still has a copy, which could bring deleted data back.
     fn needs_confirmation(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
         let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
@@ -96,8 +97,8 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// When to fsync the records that tombstone GC's comparisons received from other owners. While other comparisons
-    /// run, the fsync waits for them, but for at most `move_retry_ms`.
+    /// Returns the time of the next fsync for records that anti-entropy fetched ahead of a tombstone purge. The fsync
+    /// waits for other such anti-entropy sessions to finish, but for at most `move_retry_ms`.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -201,7 +202,8 @@ impl Node {
         }
     }
 
-    /// Handles the end of the fsync that follows the comparisons of tombstone GC. `done` is false if the fsync failed.
+    /// Handles the end of an fsync that makes the results of anti-entropy durable before tombstones are purged. `done`
+    /// is false if the fsync failed.
     pub(super) fn confirm_flushed(&mut self, now: MonoUs, partitions: Vec<(PartitionId, Epoch)>, done: bool) {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
@@ -220,8 +222,9 @@ impl Node {
         self.gc_propose_soon(now);
     }
 
-    /// Builds the `Confirm` Raft entry, which lists the partitions that this node has synced with the other owners and
-    /// fsynced. An entry names only one epoch. So it lists only the partitions that were synced for the earliest epoch.
+    /// Builds the Raft entry `Confirm`, which lists the partitions that this node has compared with the other owners
+    /// and fsynced. Each comparison covers the writes up to some epoch, and an entry names only one epoch. If the
+    /// partitions' epochs differ, the entry lists only those with the lowest.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {

@@ -13,7 +13,7 @@ const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
 
 impl Node {
     /// Starts a scan for expired receipts (stored ids that deduplicate CRDT operations), if a scan is due. No timer is
-    /// needed, because each new epoch triggers this call.
+    /// needed: the cluster's epoch advances regularly, and each new epoch triggers this call.
     pub(super) fn expire_receipts(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if *self.gc.receipts_at.get_or_insert(now + PAUSE_US) <= now {
@@ -23,8 +23,9 @@ impl Node {
 
     fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
         self.gc.receipts_at = Some(IN_PROGRESS);
-        // Receipts (stored ids of CRDT operations) are stamped with the hybrid logical clock, which may be ahead of the
-        // wall clock. So use the later of the two clocks to decide which receipts have expired.
+        // Receipts are stored operation ids that detect duplicate retries. Their timestamps come from the hybrid
+        // logical clock, which may be ahead of the wall clock. So use the later of the two clocks to decide which
+        // receipts have expired.
         let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }

@@ -1,4 +1,5 @@
-//! The change log: an in-memory ring buffer of the keys that this node wrote last. It covers only watched keys.
+//! The change log: an in-memory ring buffer of the most recently written keys on this node. It covers only watched
+//! keys.
 
 use crate::model::id::{KeyspaceId, PartitionId, Place};
 use crate::model::time::MonoUs;
@@ -8,7 +9,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The memory that one entry of the change log uses, without its key.
+/// A fixed estimate of the bytes that remembering one changed key for watches takes, excluding the key itself.
 const ENTRY_BYTES: usize = 64;
 
 /// The keys whose changes are logged for a watch: a whole partition, or one of its hash buckets. A watch on one
@@ -27,8 +28,7 @@ impl Scope {
         Self { keyspace: span.keyspace, partition: span.partition, bucket: only.map(|place| place.bucket) }
     }
 
-    /// The two scopes under which a watch may have registered for a key: the key's whole partition, and its hash
-    /// bucket.
+    /// Returns the two watch scopes that contain a key: its whole partition, and its hash bucket within that partition.
     pub(super) fn around(keyspace: KeyspaceId, Place { partition, bucket }: Place) -> [Self; 2] {
         [None, Some(bucket)].map(|bucket| Self { keyspace, partition, bucket })
     }
@@ -38,7 +38,7 @@ impl Scope {
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
     feeds: BTreeMap<Scope, Feed>,
-    /// The partition or bucket of each log entry, oldest entry first, for eviction.
+    /// The eviction queue: for each recorded key change, oldest first, the watch scope whose feed holds it.
     order: VecDeque<Scope>,
     /// The sequence number that the next entry of the change log will get.
     head: u64,
@@ -49,7 +49,8 @@ pub(super) struct ChangeLog {
 /// The change log entries of one watched partition or hash bucket.
 #[derive(Debug, Default)]
 struct Feed {
-    /// The log has every change of this partition or bucket from this sequence number on.
+    /// The sequence number from which this feed is complete: it holds every change of its watched keys from that number
+    /// on.
     first: u64,
     entries: VecDeque<Entry>,
     /// The watch requests that wait for a change, each with its key range.
@@ -84,9 +85,9 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // The log did not record this key range until now, so a watcher with an existing cursor may have missed
-            // changes. Skip one sequence number. Every existing cursor is then older than the range's first entry,
-            // which makes its watcher rescan the keys.
+            // Changes in this key range were not recorded until now, so a watcher with an existing cursor may have
+            // missed some. Start recording at a sequence number above all existing cursors. Their watchers then detect
+            // a gap, and rescan the keys.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
@@ -114,7 +115,8 @@ impl ChangeLog {
         }
     }
 
-    /// Appends a changed key to the log, and returns the watch requests that waited for that key.
+    /// Appends a changed key to the in-memory change log for watches. Returns the watch requests that waited for that
+    /// key.
     pub(super) fn push(&mut self, scope: Scope, engine_key: Bytes, bytes_max: usize) -> Vec<Tag> {
         let Some(feed) = self.feeds.get_mut(&scope) else { return Vec::new() };
         let woken = feed.waiting.extract_if(.., |(_, span)| span.contains(&engine_key));
@@ -139,12 +141,13 @@ impl ChangeLog {
         woken
     }
 
-    /// Stops logging the changes of partitions and hash buckets that had no watch request since `since_us`.
+    /// Stops recording key changes in each partition or hash bucket that no watcher has polled since `since_us`.
     pub(super) fn close_unpolled(&mut self, since_us: MonoUs) {
         self.remove(|_, feed| feed.waiting.is_empty() && feed.polled_us < since_us);
     }
 
-    /// Stops logging changes of the partitions that `closes` selects. Returns whether any of them was being logged.
+    /// Stops recording key changes for watches in the partitions that `closes` selects. Returns whether any of those
+    /// partitions was being recorded.
     pub(super) fn close(&mut self, closes: impl Fn((KeyspaceId, PartitionId)) -> bool) -> bool {
         self.remove(|scope, _| closes((scope.keyspace, scope.partition)))
     }
