@@ -25,7 +25,7 @@ pub struct Shadow {
 }
 
 impl Shadow {
-    /// Whether both trials test the same candidate plugin against the same active resolver.
+    /// Whether `self` and `other` test the same candidate plugin against the same active conflict resolver.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (self.active, self.candidate) == (other.active, other.candidate)
@@ -93,7 +93,8 @@ impl State {
     }
 }
 
-/// Checks that a plugin can be tested as a candidate resolver of the keyspace. The error explains why it can't.
+/// Checks that a plugin may run as a trial on the keyspace's write conflicts, beside the keyspace's real conflict
+/// resolver. The error explains why it may not.
 fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Keyspace) -> Result<(), String> {
     let Keyspace { name, resolver, .. } = keyspace;
     if keyspace.resolver_hash == hash {

@@ -433,8 +433,8 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // The test applies randomly generated log entries. But if the cluster is ready to form or to change its
-            // ring, apply the log entry for that step instead.
+            // The test applies random Raft log entries. But if the cluster can create its first ring or begin a ring
+            // change, apply the entry that does so instead.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);
             prop_assert_eq!(&outcome, &twin.apply(entry), "two nodes disagree");

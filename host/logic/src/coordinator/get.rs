@@ -47,8 +47,9 @@ struct Owner {
 }
 
 impl Owner {
-    /// Returns the digest of this owner's record, if the owner has answered. Returns `None` while a request for the
-    /// full record is pending. Read repair should wait for that record, which shows exactly what the owner lacks.
+    /// Returns the digest of the record that this owner reported, or `None` if it has reported none. Also returns
+    /// `None` if the owner sent only a digest and the coordinator is still fetching the full record. Read repair should
+    /// wait for the full record, which shows exactly what the owner lacks.
     fn reported_digest(&self) -> Option<u64> {
         match self.response {
             Response::Record(digest, _) => Some(digest),
@@ -58,14 +59,14 @@ impl Owner {
     }
 
     /// Returns what read repair must send to this owner: the versions of `merged` that the owner lacks, and the dots of
-    /// superseded versions.
+    /// overwritten versions. The owner deletes each version whose dot it receives.
     ///
-    /// An owner may have all versions of `merged`, plus stale versions that lost a conflict. Read repair then resends
-    /// all versions of `merged`, so that the owner resolves the conflict again.
+    /// If the owner lacks no version, returns all versions of `merged`. The owner may still hold extra versions that
+    /// lost a conflict. Receiving the winners makes it rerun conflict resolution.
     ///
-    /// The dots are omitted if the owner lacks more than one version. Each version is sent in its own message, and one
-    /// message may be lost. The dots in another message would then delete an old version whose replacement never
-    /// arrived. A later read repair can send the dots.
+    /// Returns no dots if the owner lacks more than one version. Each version travels in its own message, which may be
+    /// lost. The dots in another message would then delete an old version whose replacement never arrived. A later read
+    /// repair can send the dots.
     fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
         let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
@@ -226,7 +227,7 @@ impl ReadOp {
         (self.quorum, self.spread.zones_min)
     }
 
-    /// Whether this read uses exactly the nodes in `owners` as the key's owners, in any order.
+    /// Whether `owners` holds the same nodes, in any order, as the key's replica set with which this read began.
     #[must_use]
     pub fn is_for(&self, owners: &[NodeId]) -> bool {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
@@ -276,8 +277,8 @@ impl ReadOp {
                 owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // This owner reported a newer epoch after the client got its reply, so treat the answer as a refusal.
-            // Before the reply, the coordinator would have restarted the read instead.
+            // The owner answered the read with "your epoch is outdated". The client already has its reply, so don't
+            // restart the read. Just count this owner as having refused.
             ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.response = Response::Refused;
@@ -355,8 +356,8 @@ impl ReadOp {
                 }
             }
         } else {
-            // If an owner's digest differs from the digests of all full records received so far, request that owner's
-            // full record.
+            // In a quorum read, some owners send only a digest of their record. If a digest matches none of the full
+            // records received so far, request that owner's full record.
             let mismatched = |o: &&mut Owner| matches!(o.response, Response::Digest(d) if !held.contains(&d));
             self.owners
                 .iter_mut()

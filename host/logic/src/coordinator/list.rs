@@ -42,14 +42,15 @@ enum Response {
 struct Owner {
     node: NodeId,
     response: Response,
-    /// What the coordinator requested from this owner. `Some(true)`: all records in the key range. `Some(false)`: only
-    /// the records that differ from the first owner's answer. `None`: nothing yet.
+    /// What the range read requested from this owner. `None`: nothing yet. `Some(true)`: all records in the key range.
+    /// `Some(false)`: only the records that differ from another owner's answer, whose fingerprints the request lists.
     asked: Option<bool>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
 }
 
-/// Selects which keys a range read returns when it serves a client's watch.
+/// A filter on the keys of a range read. A watch (a client's subscription to changes) uses it to read only the keys
+/// that it must report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
     /// Selects all existing keys.
@@ -111,7 +112,7 @@ pub struct Interval {
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// Send these page requests.
+    /// The caller must send each of these nodes its request for a page of records.
     Ask(Vec<(NodeId, PageAsk)>),
     /// The read quorum has answered. [`ListOp::interval`] returns the merged records.
     Read,
@@ -175,8 +176,8 @@ impl ListOp {
         self
     }
 
-    /// Restricts the read to the keys that a client's watch needs. The read then requires an answer from the first
-    /// owner in its list, because that owner supplies the watch's changes.
+    /// Restricts the read to the keys that a client's watch needs. The watch gets its changes from one owner of the
+    /// partition, which must be the first of the read's owners. The read then requires that owner's answer.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -227,7 +228,7 @@ impl ListOp {
         self.owners.len() == owners.len() && self.owners.iter().all(|owner| owners.contains(&owner.node))
     }
 
-    /// The requests that have not been answered, with their owners.
+    /// Returns the unanswered range requests, each with the node to which it was sent.
     #[must_use]
     pub fn unanswered(&self) -> Vec<(NodeId, PageAsk)> {
         let is_pending = |owner: &&Owner| owner.asked.is_some() && matches!(owner.response, Response::Nothing);
@@ -241,8 +242,8 @@ impl ListOp {
         })
     }
 
-    /// Builds the range request for an owner: for all its records, or for its differences from the first owner that
-    /// answered.
+    /// Builds the range request for an owner. Once one owner has returned its records, later requests normally list
+    /// fingerprints of those records. The recipient then returns only the records that differ.
     fn request_for(&self, owner: &Owner) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
         let lead = self.lead_page().filter(|_| owner.asked != Some(true));
@@ -306,8 +307,8 @@ impl ListOp {
         }
     }
 
-    /// Hedges a slow read by querying one more owner. If the read serves a watch, it must first hear from the owner
-    /// that the watch gets its changes from. Until then, this method does nothing.
+    /// Hedges a slow range read by querying one more owner. A read for a client's watch needs the answer of one
+    /// specific owner, which supplies the watch's changes. This method does nothing until that owner has answered.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }
@@ -428,7 +429,7 @@ impl ListOp {
         Some(Found { engine_key: engine_key.clone(), listed })
     }
 
-    /// Pauses the range read, and stores the keys found so far while the keyspace's plugin processes them.
+    /// Pauses the range read while the keyspace's plugin runs. Keeps the keys found so far in memory.
     pub fn suspend(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
         self.suspended = Some((found, stop));
     }

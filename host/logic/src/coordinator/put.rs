@@ -7,7 +7,8 @@
 //! Four cases extend this basic flow:
 //!
 //! - **An owner has a later timestamp.** Last-write-wins would discard the write, so the coordinator retries with a
-//!   greater timestamp. Once the timestamp is final ([`WriteOp::is_ordered`]), the owner merges the write instead.
+//!   greater timestamp. Once a majority of the owners, and at least N - W + 1, have stored the write, its timestamp
+//!   is final ([`WriteOp::is_ordered`]). The coordinator then asks the owner to merge the write unchanged.
 //! - **The keyspace is causal.** The coordinator first stores the write locally, which allocates its dot.
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
@@ -53,15 +54,15 @@ struct Fallback {
 /// entry applies.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaSet {
-    /// All owners, the old owners first.
+    /// The owners of the key's partition. While the partition moves, its old owners come first, then its new ones.
     pub owners: Vec<NodeId>,
-    /// The old and the new owners, as bit sets of indices into `owners`. Both are zero if the partition does not move.
+    /// Bit sets that mark a moving partition's old and new owners in the field `owners`. Both are zero without a move.
     pub owner_sets: [u16; 2],
-    /// The write quorum W. The first number applies to the old owners of a moving partition, and the second to its new
-    /// owners. Without a move, only the first number applies.
+    /// A pair of write quorums W: for the old owners of a moving partition, and for its new owners. Without a move,
+    /// only the first applies.
     pub needed: [u8; 2],
-    /// The number of acknowledgements that make the write's timestamp final, so that retries can't raise it. While a
-    /// partition moves, the first number applies to its old owners and the second to its new owners.
+    /// A pair of acknowledgement counts, for a moving partition's old and new owners; without a move, only the first
+    /// applies. Until the write has that many, the coordinator raises its timestamp if an owner has a later one.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -77,9 +78,9 @@ impl ReplicaSet {
         let owners = placement.all();
         let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // Compute how many acknowledgements make the write's timestamp final, so that retries can't raise it. That
-        // takes a majority of the owners, and at least N - W + 1. Those owners overlap every write quorum, so one of
-        // them reports any acknowledged write with a later timestamp.
+        // The coordinator retries a write with a higher timestamp if an owner has a later one. Compute after how many
+        // acknowledgements it must stop doing so: a majority of the owners, and at least N - W + 1. These owners
+        // overlap every write quorum, so they would have reported any acknowledged write with a later timestamp.
         let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -96,7 +97,8 @@ enum Stage {
     NeedsDot,
     /// The coordinator is storing the write locally, which gives the write its dot (unique version id).
     AllocatingDot,
-    /// The version is being sent to the owners. If an owner has a later timestamp, the coordinator chooses a new one.
+    /// The coordinator is sending the write to the owners. If an owner has a later timestamp, the coordinator retries
+    /// with a higher timestamp.
     Replicating,
     /// Enough owners have stored the write that its timestamp is final. See [`WriteOp::is_ordered`].
     Ordered,
@@ -118,8 +120,8 @@ pub struct WriteOp {
     pub version: Version,
     /// The dots of the versions that this write replaces.
     pub superseded: Context,
-    /// The CRDT operation that the coordinator must still apply to its local record. Until then, `version` has no
-    /// value.
+    /// The CRDT operation that the coordinator must still apply to its local record. Until then, the field `version` is
+    /// a placeholder without a payload.
     pub apply: Option<Apply>,
     /// The id of a CRDT operation and the timestamp of this attempt (zero for the first attempt). They keep a retried
     /// operation from being applied twice. See `node::requests::dedup`.
@@ -149,15 +151,15 @@ pub struct WriteOp {
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// The number of acknowledgements that make the write's timestamp final, so that retries can't raise it. While a
-    /// partition moves, the first number applies to its old owners and the second to its new owners.
+    /// A pair of acknowledgement counts, for a moving partition's old and new owners; without a move, only the first
+    /// applies. Until the write has that many, the coordinator raises its timestamp if an owner has a later one.
     ordering: [u8; 2],
-    /// The number of times that owners have rejected the current attempt's timestamp as stale. The coordinator resends
-    /// the write with the same timestamp at most [`MERGES_MAX`] times.
+    /// The number of "stale timestamp" answers to the current attempt. Once enough owners have stored the write, the
+    /// coordinator responds by asking the owner to merge the write unchanged, at most [`MERGES_MAX`] times.
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
-    /// Bit set of the owners that refused permanently. These owners get no hint.
+    /// Bit set of the owners that refused the write for a lasting reason, such as too many siblings. They get no hint.
     refused_permanently: u16,
     /// The fallback nodes of a sloppy quorum, in order of preference.
     fallbacks: Vec<Fallback>,
@@ -173,8 +175,8 @@ pub struct WriteOp {
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// The owner has a later timestamp, but the timestamp of this write is final. Send the write to that owner again,
-    /// to be merged unchanged.
+    /// The owner rejected the write because it has a later timestamp. Too many owners have stored the write to raise
+    /// its timestamp. Resend the write, and tell the owner to merge it without checking the timestamp.
     Merge,
     /// A node reported a later timestamp. Retry the write with a greater timestamp.
     Retimestamp {
@@ -250,21 +252,21 @@ impl WriteOp {
         self.stage == Stage::Ordered
     }
 
-    /// Makes a retry send the same value, dot and timestamp (`version`) as an earlier attempt of the write. `ordered`
-    /// is true if that timestamp is final, so that no further retry may raise it.
+    /// Makes this retry send `version`, the version that an earlier attempt of the write sent. Unless `ordered` is
+    /// true, the coordinator may still raise the timestamp if an owner has a later one.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
         self.version = version;
     }
 
-    /// Marks the `skipped` counters directly below the write's dot as superseded. The dot allocator jumped over these
-    /// counters, which would leave a gap in the causal context. See [`Allocated::skipped`].
+    /// Marks the `skipped` counter values directly below the write's dot as superseded. No live version uses these
+    /// values, and they would otherwise leave a gap in the causal context. See [`Allocated::skipped`].
     pub fn supersede_skipped(&mut self, skipped: u64) {
         self.skipped = skipped;
         self.superseded.add_preceding(self.version.dot, skipped);
     }
 
-    /// Records that the coordinator has queued the local write that allocates the dot.
+    /// Moves this write to the stage in which the coordinator stores it locally to get its dot (unique version id).
     pub fn start_allocating_dot(&mut self) {
         self.stage = Stage::AllocatingDot;
     }
@@ -283,8 +285,8 @@ impl WriteOp {
         self.key.partition_key.len() + self.key.sort_key.len() + value_bytes + self.superseded.bytes()
     }
 
-    /// Whether the write's owners are exactly those in `replicas`. While a partition moves, both its old and its new
-    /// owners must match.
+    /// Whether `replicas` names the same owners as the replica set to which this write is being sent. For a moving
+    /// partition, the two must also agree on which owners are old and which are new.
     #[must_use]
     pub fn is_for(&self, replicas: &ReplicaSet) -> bool {
         self.owners == replicas.owners && self.owner_sets == replicas.owner_sets
@@ -302,8 +304,8 @@ impl WriteOp {
         matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
     }
 
-    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If this write is itself a retry of
-    /// a CRDT operation that was already applied, returns the dot of the attempt that applied it.
+    /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If an earlier attempt already
+    /// applied the write's CRDT operation, the returned dot is that attempt's dot.
     #[must_use]
     pub fn identity(&self) -> WriteIdentity {
         let identity =
@@ -433,8 +435,8 @@ impl WriteOp {
             }
             WriteOutcome::DedupAnswer(_) => {}
             WriteOutcome::NotApplied(_) if self.is_already_applied() => return Next::Done(Err(self.quorum_lost())),
-            // This node has no room to run the CRDT plugin. Report that it is busy, because another owner may be able
-            // to coordinate the write.
+            // This node lacks the memory or a free instance to run the CRDT plugin. Report that it is busy, because
+            // another owner may be able to coordinate the write.
             WriteOutcome::NotApplied(TypeError::NoSpace(_)) => {
                 return Next::Done(Err(self.no_dot_error(Refused::Busy)));
             }
@@ -455,23 +457,23 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // Once enough owners have acknowledged, retries must keep the write's timestamp. This rule does not apply to
-        // causal keyspaces, which order versions by causal context instead of by timestamp.
+        // Once a majority of the owners, and at least N - W + 1, have acknowledged, retries must keep the write's
+        // timestamp. Causal keyspaces are exempt: they order versions by causal context, not by timestamp.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
         self.next()
     }
 
-    /// Records that an owner rejected the write's timestamp as stale. Returns true if the coordinator should resend the
-    /// write with the same timestamp, because that timestamp is final. Owners on an older release reject every such
-    /// resend, so the resends are limited to [`MERGES_MAX`].
+    /// Counts an owner's rejection of the write's timestamp as stale. Returns true if the coordinator should ask that
+    /// owner to merge the write unchanged, because too many owners have stored it to raise its timestamp. Owners on an
+    /// older release reject every such request, so the requests are limited to [`MERGES_MAX`].
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX
     }
 
-    /// Handles the answer of a node that is not an owner. Only a fallback node that was sent a hint counts.
+    /// Handles a non-owner's answer to the write. The answer counts towards W only if the node was sent a hint.
     fn fallback_answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
         let asked = self.fallbacks.iter_mut().find(|s| s.node == node);
         let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return Next::Wait };

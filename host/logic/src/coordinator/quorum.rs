@@ -123,7 +123,7 @@ impl Tally {
         self.refused |= (1 << owner) & !self.acked;
     }
 
-    /// Whether the owner has acknowledged or refused.
+    /// Whether the owner has answered the request at all, with either an acknowledgement or a refusal.
     #[must_use]
     pub fn answered(&self, owner: usize) -> bool {
         (self.acked | self.refused) & (1 << owner) != 0
@@ -146,7 +146,8 @@ impl Tally {
         self.acked.count_ones() as u8
     }
 
-    /// Whether `needed` owners of each owner set have acknowledged. Fallback nodes and zones are ignored.
+    /// Whether at least `needed[0]` owners have acknowledged. While the partition moves, `needed[0]` applies to its old
+    /// owners and `needed[1]` to its new owners. Fallback nodes and zones are ignored.
     #[must_use]
     pub fn acked_by(&self, needed: [u8; 2]) -> bool {
         Self { needed, ..*self }.suffices(self.acked, &Spread::default())
@@ -192,9 +193,9 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// Counts the unmet quorums in which `owner` takes part. The result can be 2 while a partition moves, because its
-    /// old and its new owners each need a quorum. The bit set `slots` holds the owners that count as having
-    /// acknowledged.
+    /// Returns the number of unmet quorums that an acknowledgement from `owner` would count towards. `slots` is the bit
+    /// set of the acknowledgements so far, one bit per owner. The result can be 2 while a partition moves, because its
+    /// old and its new owners each need a quorum.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);

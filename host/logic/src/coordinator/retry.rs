@@ -21,7 +21,8 @@ pub fn item_id(batch: RequestId, item: u32) -> RequestId {
     xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1)
 }
 
-/// The dot, timestamp, epoch and expiry of a write. A retry reuses them, so that both attempts write the same version.
+/// The dot, timestamp and expiry of a write, and the cluster epoch (configuration version) in which it began. A retry
+/// reuses them, so that both attempts write the same version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteIdentity {
     /// The version's dot. The counter is zero if no dot was allocated.
@@ -32,8 +33,8 @@ pub struct WriteIdentity {
     pub expires_ms: u64,
     /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
-    /// The number of counters that the dot allocator jumped over before it chose `dot`. The write marks them as
-    /// superseded, so that the causal context has no gap.
+    /// The number of unused counter values directly below the counter of `dot`. The write marks them as superseded, so
+    /// that the causal context has no gap.
     pub skipped: u64,
 }
 
@@ -129,8 +130,8 @@ impl RetryCache {
         }
     }
 
-    /// Whether this cache proves that the CRDT operation with id `request` was applied. The proof is either a
-    /// successful reply, or a dot that was allocated for the operation.
+    /// Whether the remembered outcome of `request` proves that its CRDT operation was applied. A successful reply
+    /// proves it. So does a dot, which the operation gets only when the coordinator applies it to its local record.
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {

@@ -19,7 +19,7 @@ const READS_MAX: usize = 8;
 /// How often a watch sends a resume token if it covers several partitions. Tokens are sent rarely because their size
 /// grows with the number of partitions.
 const TOKEN_PERIOD_US: u64 = 1_000_000;
-/// If a watch has sent changes without a resume token, it sends a token after being idle for this long.
+/// How long a watch must be idle before it sends a resume token for changes that no token covers yet.
 const TOKEN_AFTER_QUIET_US: u64 = 100_000;
 
 /// One message that a watch sends to its client.
@@ -28,7 +28,7 @@ pub struct Notice {
     /// Identifies the watched partition that this message is about, as an index into [`Subscription::polls`].
     pub poll: usize,
     pub partition: PartitionId,
-    /// The current versions of the watched keys that may have changed.
+    /// The keys that this message reports as possibly changed, each with its current versions.
     pub changes: Vec<Listed>,
     /// Whether the client must discard its copy of this partition's keys. The watch then sends all existing keys again.
     pub reset: bool,
@@ -90,10 +90,11 @@ impl Subscription {
         Some(index)
     }
 
-    /// Handles an owner's answer to a request for a partition's changes. Returns the message for the client, if any.
+    /// Handles an owner's answer to a watch's request for a partition's changes. Returns the message for the client, if
+    /// any.
     ///
-    /// If the partition has no more unread changes ([`Poll::waits`]), the caller must at once send a request that waits
-    /// for the next change. Otherwise [`Self::next_read`] picks the partition again later.
+    /// If the owner has more changes, [`Self::next_read`] returns the partition again later. If it has none
+    /// ([`Poll::waits`]), the caller must at once send a long poll for the next change.
     pub fn answered(&mut self, now_us: MonoUs, index: usize, polled: Polled) -> Option<Notice> {
         let Polled { changes, cursor, reset, more, .. } = polled;
         let poll = &mut self.polls[index];
@@ -102,8 +103,9 @@ impl Subscription {
         self.reads -= usize::from(!poll.waits);
         (poll.cursor, poll.waits) = (cursor, !more);
         if more && poll.cursor.pass.is_some() {
-            // The watch is sending this partition's existing keys. Finish that before starting another partition,
-            // because the resume token must store a position for each unfinished partition.
+            // The watch is partway through this partition's existing keys. Finish them before starting another
+            // partition. That keeps the resume token small, because the token stores a key for each half-read
+            // partition.
             self.due.push_front(index);
         } else if more {
             self.due.push_back(index);
@@ -120,14 +122,14 @@ impl Subscription {
         Some(Notice { changes, reset, ..self.notice(now_us, index, needs_token || self.polls.len() == 1) })
     }
 
-    /// The time at which [`Self::tick`] will have a message for the client.
+    /// Returns when the watch must send its client a pending resume token. Call [`Self::tick`] at that time.
     #[must_use]
     pub fn next_wake(&self) -> Option<MonoUs> {
         self.token_due.map(|(at_us, _)| at_us)
     }
 
-    /// Returns a message with only a resume token, if the watch is idle and its latest changes were sent without a
-    /// token.
+    /// Returns a message with only a resume token, if one is due. A busy watch attaches a token to only some of its
+    /// messages. So once the watch is idle, it sends a token that covers its latest changes.
     pub fn tick(&mut self, now_us: MonoUs) -> Option<Notice> {
         let (_, index) = self.token_due.filter(|(at_us, _)| *at_us <= now_us)?;
         Some(self.notice(now_us, index, true))
@@ -167,7 +169,8 @@ mod tests {
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
     }
 
-    /// A watch of two partitions whose changes both come from node 1. Its last resume token was sent at time zero.
+    /// Test helper: returns a caught-up watch of two partitions that both read their changes from node 1. The watch
+    /// sent its last resume token at time zero.
     fn live_watch() -> Subscription {
         let mut watch = watch(2);
         assert_eq!([watch.next_read(), watch.next_read(), watch.next_read()], [Some(0), Some(1), None]);

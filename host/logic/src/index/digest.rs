@@ -1,11 +1,13 @@
 //! Maintains incremental digests of each partition, so that owners detect differences without reading records.
 //!
+//! Each version is stamped with the *epoch* of its write: the version number of the cluster's configuration.
+//!
 //! Each partition has [`BUCKETS`] digests of 128 bits for each epoch. A digest is the wrapping sum of [`contribution`]
 //! over the live versions of that bucket and epoch. A write adds its own contribution and subtracts those of the
 //! versions that it replaces. Addition ignores order and grouping, so owners with equal versions have equal digests.
 //!
-//! The digest of several epochs is the sum of their digests. Epochs before the latest two are folded into a *base*. An
-//! owner that has not folded them yet computes the same total.
+//! The digest of several epochs is the sum of their digests. The digests of all epochs before the latest two are added
+//! up into one *base* digest per bucket. An owner that still keeps them apart computes the same total.
 //!
 //! A keyspace with a lower replication factor is stored on fewer owners of a partition. So each keyspace has its own
 //! digests, and two owners add up those of the keyspaces that both store. Changing a replication factor only changes
@@ -13,8 +15,9 @@
 //!
 //! # Persistence
 //!
-//! After a crash, the digests must exactly equal a recomputation from the records. This may cost at most 5 % of a put.
-//! A commit touches up to hundreds of random buckets, so storing each changed digest would double the number of puts.
+//! After a crash, the digests must exactly equal a recomputation from the records. Persisting them may add at most 5 %
+//! to the cost of a put. A commit touches up to hundreds of random buckets, so storing each changed digest would double
+//! the number of puts.
 //!
 //! Instead, the digests are in memory (4 MiB per epoch for 256 partitions), and only the writer thread changes them.
 //! Each commit adds one put to its engine batch: a log entry with its *deltas*, about 24 bytes per record. So records
@@ -53,14 +56,15 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 /// One digest for each bucket of a partition.
 pub type BucketDigests = Vec<u128>;
 
-/// The epochs that a digest covers, relative to the current epoch.
+/// Selects the records that an anti-entropy digest covers, by how many cluster epochs ago they were written. The epoch
+/// is the version number of the cluster's configuration, and each write is stamped with it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
-    /// All epochs before the latest two.
+    /// Selects the records that were written two or more cluster epochs ago.
     Closed,
     /// The epoch before the current one.
     Previous,
-    /// The current epoch, whose digests change while clients write.
+    /// Selects the records that were written in the current cluster epoch. Their digests change while clients write.
     Open,
     /// All epochs together. Partition moves need this, because a write moves its record into the current epoch. A
     /// transfer that went epoch by epoch could miss such a record.
@@ -68,7 +72,8 @@ pub enum Age {
 }
 
 impl Age {
-    /// The groups of epochs that anti-entropy compares separately, oldest first.
+    /// The three groups of records that anti-entropy compares separately, oldest first. Records are grouped by the
+    /// cluster epoch (configuration version) in which they were written.
     pub const ALL: [Self; 3] = [Self::Closed, Self::Previous, Self::Open];
 
     /// Classifies `epoch` as the current epoch, the previous one, or an older one. Returns `None` for a future epoch.
@@ -81,7 +86,7 @@ impl Age {
         }
     }
 
-    /// Whether `self` selects `epoch`, given that the cluster's current epoch is `current`.
+    /// Whether this group of cluster epochs includes `epoch`, given that the current epoch is `current`.
     #[must_use]
     pub fn spans(self, epoch: Epoch, current: Epoch) -> bool {
         self == Self::Any || Self::of(epoch, current) == Some(self)
@@ -92,14 +97,16 @@ impl Age {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
     pub partition: PartitionId,
-    /// The comparison covers only keyspaces with at least this replication factor. Keyspaces with fewer replicas are
-    /// stored on at most one of the two nodes.
+    /// Anti-entropy compares only keyspaces with at least this replication factor. A keyspace with factor N is stored
+    /// on a partition's first N owners, so a lower factor excludes at least one of the two comparing owners.
     pub copies_min: u8,
-    /// The cluster's epoch when the two owners compare their records. The field `age` is relative to this epoch.
+    /// The cluster epoch in which the anti-entropy comparison runs. The field `age` selects the records that were
+    /// written in this epoch, in the previous one, or earlier.
     pub epoch: Epoch,
     pub age: Age,
-    /// The epoch up to which the partition's tombstones are purged. Anti-entropy requires this epoch to be equal on
-    /// both owners. Otherwise one owner would send tombstones that the other has already purged.
+    /// The partition's tombstones are purged if they were written in this cluster epoch or earlier. Anti-entropy
+    /// requires the same value on both owners. Otherwise one owner would send tombstones that the other has already
+    /// purged.
     pub purged: Epoch,
     /// If tombstone GC requested this comparison, the epoch up to which it wants to purge the partition's tombstones.
     /// Otherwise zero.
@@ -130,12 +137,14 @@ pub trait Digests: Send + Sync {
     /// the same batch as the records. The digests in memory don't change yet.
     fn stage(&self, deltas: Vec<Delta>) -> Batch;
 
-    /// Applies the pending digest changes in memory if the engine committed their batch, and discards them otherwise.
+    /// Ends the update of the anti-entropy digests that `stage` began. Applies the changes in memory if the storage
+    /// engine committed the batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records from an
-    /// epoch after `range.epoch`. Only the latest two epochs have separate digests, so those of `range.epoch` may
-    /// already be summed with older ones.
+    /// Returns the anti-entropy digest of each bucket, over the records that `range` selects.
+    ///
+    /// Returns `None` if this node has records from a cluster epoch after `range.epoch`. A node keeps separate digests
+    /// only for its latest two epochs, so it may be unable to separate the requested ones.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the changes that correct a bucket's digests. The argument `records` holds the correct digest for each
@@ -157,8 +166,8 @@ pub trait Digests: Send + Sync {
     /// unknown and its id is below `next`, the first unassigned id.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
-    /// Returns the buckets within `buckets` whose digests are wrong. The argument `records` holds the correct digests,
-    /// recomputed from the stored records.
+    /// Checks the partition's anti-entropy digests in the bucket range `buckets`, and returns the buckets with a wrong
+    /// digest. `records` maps to the correct digests, which the caller recomputed from the stored records.
     fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16>;
 }
 
@@ -216,7 +225,8 @@ impl<H: HoldsDigests> Digests for H {
 /// A range of bucket indexes.
 pub type Buckets = core::ops::RangeInclusive<u16>;
 
-/// Digests computed from records, by keyspace, bucket and epoch.
+/// Anti-entropy digests that were recomputed by reading the records, rather than maintained with each write. The map
+/// has one digest per keyspace, bucket and epoch.
 pub type Contributions = BTreeMap<(KeyspaceId, u16, Epoch), u128>;
 
 /// The hash that one version adds to its bucket's digest. It is part of the stored format, and must be equal on every
@@ -261,8 +271,8 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // A plain sum can't tell which bucket a digest came from, but that is safe. Each digest is computed from record
-    // keys, and a key always belongs to the same bucket.
+    // A partition's root digest is the plain sum of its bucket digests. The sum ignores which bucket a digest came
+    // from. That is safe: digests cover the record keys, and a key always belongs to the same bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

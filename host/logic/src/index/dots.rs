@@ -12,22 +12,25 @@
 //! context.
 //!
 //! Purging a record also removes the latest dots of its key. A client's old context may then bring earlier dots back
-//! into the record. So the counter also jumps to the clock's value if the record's highest counter is below any purged
-//! counter. No live version uses the skipped counters. The write supersedes them, so the context gets no gap.
+//! into the record. So the counter also jumps to the clock's value if the record's highest counter is below the highest
+//! counter of all purged records. Unlike after a data loss, no live version can use the skipped counters. So the write
+//! marks them as superseded, and this jump leaves no gap in the context.
 
 use crate::model::context::Context;
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// A sentinel for `trusted_from`, set after a data loss and cleared at the next dot allocation. It means that any
-/// record may have lost its latest dots, so incrementing a record's counter could reuse a dot.
+/// A sentinel for the field `trusted_from`, which holds the lowest dot counter that is safe to increment. It means that
+/// no counter is safe, because the node has lost data and any record may lack its latest dots. The next dot allocation
+/// replaces the sentinel.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// The lowest stored dot counter that is safe to increment. A record with a lower counter may have lost later dots,
-    /// so incrementing that counter could reuse a dot.
+    /// The first dot counter allocated after this node's latest data loss, or zero if there was no loss. A lower
+    /// counter predates the loss. Its record may have been restored without its latest dots, so incrementing the
+    /// counter could reuse a dot.
     trusted_from: AtomicU64,
     /// The highest dot counter of all purged records.
     purged: AtomicU64,
@@ -37,8 +40,8 @@ pub struct DotAllocator {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocated {
     pub counter: u64,
-    /// The number of counters that the allocator jumped over to reach `counter`. The write must mark them as
-    /// superseded, so that the causal context has no gap.
+    /// The number of unused counter values directly below `counter`. They are skipped if a purged record may have used
+    /// them. The write must mark them as superseded, so that the causal context has no gap.
     pub skipped: u64,
 }
 
@@ -50,18 +53,20 @@ impl DotAllocator {
         self.trusted_from.store(LOST, Ordering::Release);
     }
 
-    /// Notes that a record with this causal context is being purged.
+    /// Tells the dot allocator that a record with this causal context is being purged. The allocator remembers the
+    /// highest purged counter, so that it never reuses a purged dot.
     pub fn mark_purged(&self, context: &Context) {
         let highest = context.spans().iter().map(|span| span.last).max();
         self.purged.fetch_max(highest.unwrap_or(0), Ordering::AcqRel);
     }
 
-    /// Returns the counter of a record's next dot.
+    /// Returns the counter for the dot of a record's next write: usually `highest + 1`, and `clock` if that could reuse
+    /// a dot.
     ///
     /// `highest` is the record's highest counter among the dots allocated since this node booted. `clock` is this
     /// node's hybrid logical clock at the time of the write, and is unique per write.
     ///
-    /// Returns `None` if `highest` is not below `clock`. Counters never run ahead of the clock, so this node cannot
+    /// Returns `None` if `highest >= clock`. This node never allocates a counter above its clock value, so it cannot
     /// have allocated such a dot.
     #[must_use]
     pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<Allocated> {
@@ -107,7 +112,7 @@ mod tests {
     }
 
     proptest! {
-        /// Records are lost at random and restored without their latest dots.
+        /// Tests that dots stay unique when a node loses a record and gets an outdated copy back from another owner.
         #[test]
         fn no_dot_is_allocated_twice(
             steps in prop::collection::vec((0u8..10, 1u64..4, any::<prop::sample::Index>()), 1..80),
@@ -117,8 +122,8 @@ mod tests {
                 clock += pause;
                 if what == 0 {
                     dots.mark_lost();
-                    // Simulate restoring the record from an outdated owner, which may lack any number of the newest
-                    // dots.
+                    // The test pretends that its one record was lost and then restored from an outdated owner. The
+                    // restored record may lack any number of its newest dots.
                     let upto = back_to.index(allocated.len() + 1);
                     known = allocated[..upto].iter().copied().max();
                     continue;

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 const ENTRIES: u8 = 8;
 
-/// The key of the index entry for a record that has expired at `expires_s`.
+/// Builds a record's key in the expiry index. The record counts as expired from the Unix second `expires_s` on.
 #[must_use]
 pub fn entry_key(partition: PartitionId, expires_s: u32, engine_key: &[u8]) -> Bytes {
     let mut key = Vec::with_capacity(7 + engine_key.len());

@@ -36,7 +36,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// The metadata of a version in a record that has no superseded dots.
+    /// Returns the metadata of `version`. Assumes that the version's record lists no dots of overwritten versions.
     #[must_use]
     pub fn of(version: &Version) -> Self {
         Self {

@@ -10,7 +10,8 @@ use crate::model::record::Record;
 use crate::port::{Change, Table};
 use bytes::Bytes;
 
-/// The index entries through which a purge finds a record.
+/// A record's entries in the tombstone index and in the expiry index. Garbage collection uses these indexes to find
+/// deleted and expired records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PurgeEntries {
     /// The epoch under which the tombstone index lists the record.

@@ -2,13 +2,15 @@
 //! same commit as the new CRDT state.
 //!
 //! ```text
-//! 7 | u64 id                 varint node, incarnation, counter | u64 timestamp
+//! key:   7 (the key prefix of receipts) | u64 id
+//! value: varint node, incarnation, counter (the dot) | u64 timestamp
 //! ```
 //!
-//! Receipts are stored in [`Table::Digests`], keyed by [`ReceiptId`]. A receipt holds the dot of the version that the
-//! operation produced. A record includes the operation exactly if its causal context contains that dot. So a receipt
-//! stays valid when later operations replace the version. A conditional write can use the same test to learn whether it
-//! was already applied.
+//! Receipts are keyed by [`ReceiptId`]. They share [`Table::Digests`] with the anti-entropy digests and other indexes.
+//!
+//! A receipt holds the dot of the version that the operation produced. A record includes the operation exactly if its
+//! causal context contains that dot. So a receipt stays valid when later operations replace the version. A conditional
+//! write can use the same test to learn whether it was already applied.
 //!
 //! A receipt is kept for at least [`KEPT_MS`]. Each commit that adds receipts also scans a few stored receipts, and
 //! removes the expired ones. The scan starts at the id of the first new receipt. Ids are hashes, so the scans start at
@@ -60,11 +62,12 @@ impl ReceiptId {
     }
 }
 
-/// Proof that a replica has stored the result of a CRDT operation. It keeps a retry from being applied twice.
+/// A small entry that a replica stores on disk when it applies a CRDT operation. When the client retries the operation,
+/// the entry shows that the operation must not be applied again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub id: ReceiptId,
-    /// The dot of a version that contains the operation.
+    /// The dot of a record version whose CRDT state includes the effect of this receipt's operation.
     pub dot: Dot,
     /// The timestamp of the record version that the CRDT operation produced.
     pub written: Hlc,

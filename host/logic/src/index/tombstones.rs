@@ -69,8 +69,8 @@ pub fn mark(partition: PartitionId, mark: Watermark) -> Change {
     Change::Put { table: Table::Digests, key: key.into(), value: value.into() }
 }
 
-/// Decodes the stored entry that records up to which watermark a partition's tombstones are purged. Returns `None` if
-/// `key` and `value` are not a valid entry of that kind.
+/// Decodes a partition's stored GC watermark, the point up to which its tombstones are purged. Returns `None` if `key`
+/// and `value` are not a valid watermark entry.
 #[must_use]
 pub fn read_mark(key: &[u8], mut value: &[u8]) -> Option<(PartitionId, Watermark)> {
     let hash = xxh3_64_with_seed(value.get(..16)?, xxh3_64_with_seed(key, 0));

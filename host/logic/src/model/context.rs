@@ -16,7 +16,7 @@ pub const SPANS_MAX: usize = 4_096;
 /// An inclusive range of dot counters of one actor. An actor is one boot of one node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
-    /// The node that coordinated the writes whose dots are in this span.
+    /// The node that coordinated the writes in this range of consecutive dots.
     pub node: NodeId,
     /// Identifies the boot of `node` during which these dots were allocated.
     pub incarnation: Incarnation,
@@ -59,13 +59,13 @@ impl Context {
         self.spans.is_empty()
     }
 
-    /// Whether the context has more than [`SPANS_MAX`] spans.
+    /// Whether the causal context has more than [`SPANS_MAX`] ranges of consecutive dots.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.spans.len() > SPANS_MAX
     }
 
-    /// The spans, sorted by actor and counter.
+    /// Returns the causal context's ranges of consecutive dots, sorted by actor and counter.
     #[must_use]
     pub fn spans(&self) -> &[Span] {
         &self.spans
@@ -113,7 +113,8 @@ impl Context {
         }
     }
 
-    /// Adds the `count` dots of the same actor that directly precede `dot`.
+    /// Adds `count` dots to this causal context. They have the actor of `dot`, and the counters directly below its
+    /// counter.
     pub fn add_preceding(&mut self, dot: Dot, count: u64) {
         if count > 0 {
             let span = Span { first: dot.counter - count, last: dot.counter - 1, ..Span::from(dot) };

@@ -52,8 +52,8 @@ pub struct Limits {
     /// Timeout of anti-entropy requests and hint deliveries, in milliseconds. After it, the session ends or the hint is
     /// sent again.
     pub sync_answer_ms: u64,
-    /// How long a partition must have no writes before anti-entropy compares the records written in the current epoch,
-    /// in milliseconds.
+    /// How long a partition must have no writes before anti-entropy compares its newest records, in milliseconds. The
+    /// newest records are those written since the cluster epoch last changed.
     pub sync_quiet_ms: u64,
     /// How often this node checks all its records for corruption (scrub), in milliseconds.
     pub scrub_period_ms: u64,
@@ -97,7 +97,7 @@ pub struct Limits {
     pub move_keep_ms: u64,
     /// Duration of the first quarantine of a plugin that failed too often, in milliseconds.
     pub plugin_pause_ms: u64,
-    /// Maximum number of clients' keyspace scans that this node serves at the same time.
+    /// Maximum number of keyspace scans that this node serves at the same time, summed over all clients.
     pub scans_max: usize,
     /// Bytes per second that all clients' keyspace scans on this node may read together. Zero: no limit.
     pub scan_bytes_per_second: u64,

@@ -13,11 +13,11 @@ use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before the cutoff count as deleted. The result is
-/// the latest cutoff in `versions`, raised so that expired values count as deleted too.
+/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before this timestamp count as deleted.
 ///
-/// A key's value may expire, and a later operation may create a new value. An owner that has not purged the expired
-/// value yet then stores both. The cutoff falls between the two, so the new value does not revive the expired one.
+/// Each version stores a cutoff, and the result is at least the latest of them. If a value has expired, the result is
+/// also later than that value's creation. This matters when an operation creates a new value while an owner still
+/// stores the expired one. The new value then does not revive the expired one.
 #[must_use]
 pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
     let mut cutoff = versions.iter().map(|version| version.lineage.cutoff).max().unwrap_or_default();
@@ -42,9 +42,10 @@ pub fn born_since(versions: &[Version], cutoff: Hlc) -> impl Iterator<Item = &Ve
     versions.iter().filter(move |version| !version.is_tombstone() && version.lineage.born >= cutoff)
 }
 
-/// The CRDT states that make up the key's value at `wall_ms`, without deleted or expired values.
+/// Returns the versions that make up the key's value at `wall_ms`, without deleted or expired values. In a CRDT
+/// keyspace, these are the CRDT states to merge.
 ///
-/// In a keyspace without a CRDT, the result is empty exactly if each version is a tombstone or has expired.
+/// In any other keyspace, the result is empty exactly if each version is a tombstone or has expired.
 pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Version> + Clone {
     born_since(versions, cutoff(versions, wall_ms))
 }
@@ -53,7 +54,8 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
 /// means never.
 pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     let latest = states.map(|state| state.expires_ms.wrapping_sub(1)).max();
-    // An expiry of zero means "never". Subtracting one with wraparound made zero the maximum; adding one undoes that.
+    // An expiry of zero means "never", so it must count as the latest. The wrapping subtraction above turns zero into
+    // `u64::MAX` before taking the maximum. Adding one restores the original value.
     latest.map_or(0, |latest| latest.wrapping_add(1))
 }
 

@@ -1,12 +1,15 @@
-//! Records, which hold the versions of a key and its superseded dots, and their checksummed storage format.
+//! Defines records and their checksummed storage format. A record holds the versions of one key, and the dots of the
+//! key's overwritten (superseded) versions.
 //!
 //! ```text
 //! format | varint meta length | meta | xxh3-32 of meta | value of version 0 | value of version 1 | ...
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
-//!        varint size | with the flag for a lineage: u64 born | varint cutoff
+//!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
+//!
+//! `born` is the creation time of a CRDT state. The key's CRDT states that were created before `cutoff` are deleted.
 //!
 //! The checksum covers the meta part, and the digests in the meta part cover the values. A typical record (one version,
 //! no superseded dots) has format 1 and takes about 45 bytes in addition to its value.
@@ -32,9 +35,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The format byte of a record without superseded dots.
 pub const FORMAT: u8 = 1;
-/// The format byte of a record with superseded dots.
+/// The format byte of a record that also lists the dots of its overwritten (superseded) versions.
 pub const FORMAT_CAUSAL: u8 = 2;
-/// The format byte of a record in which a version stores when its CRDT value was created or deleted ([`Lineage`]).
+/// The format byte of a record that includes the creation or deletion time of a CRDT value ([`Lineage`]).
 pub const FORMAT_LINEAGE: u8 = 3;
 
 const FORMATS: [u8; 3] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE];
@@ -432,8 +435,8 @@ mod tests {
             for (from, to) in order {
                 let (from, to) = (from.index(places.len()), to.index(places.len()));
                 let given = places[from].clone();
-                // Like read repair and anti-entropy, send each version separately with all superseded dots of the
-                // record.
+                // Copy the record from one simulated owner to another, as read repair and anti-entropy do. Each version
+                // travels separately, with the dots of all versions that the record has overwritten.
                 for version in given.versions() {
                     places[to].merge(Record::of(version.clone()).with_superseded(given.superseded()));
                 }
@@ -477,7 +480,7 @@ mod tests {
         assert_eq!(v1().encode(), V1);
     }
 
-    /// A record written by the first release that stored superseded dots.
+    /// A test fixture: the bytes of a record in storage format 2, which also lists the dots of overwritten versions.
     const V2: &[u8] = include_bytes!("../../fixtures/record_v2.bin");
 
     #[test]

@@ -20,8 +20,8 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
 /// Computes in how many partitions each node should be the first owner, the second owner, and so on. The result is
 /// indexed by `node * width + position`, where `width` is the number of owners per partition.
 ///
-/// `quotas` has the total number of partitions that each node should own. `column` has the counts of the current ring,
-/// indexed like the result.
+/// `quotas` has the total number of partitions that each node should own. `column` is indexed like the result, and says
+/// in how many partitions each node is the first owner, the second owner, and so on, in the current ring.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -57,15 +57,15 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// The state for balancing one position of the partitions' owner lists. For example, each node should be the third
-/// owner of its fair share of the partitions. Positions are balanced from last to first, so an owner may only swap with
-/// an earlier owner in its list.
+/// The working state for making each node the k-th owner of its fair share of the partitions, for one k.
+///
+/// Balancing swaps two nodes within a partition's owner list. It starts with the largest k, so the entries after the
+/// k-th are already balanced. The k-th owner may therefore swap only with an earlier owner.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
-    /// For each node, the partitions that list the node at the position being balanced, for example as their third
-    /// owner.
+    /// For each node, the partitions in whose owner list the node is at index `position`.
     held: Vec<Vec<u32>>,
     quotas: Vec<u64>,
 }
@@ -92,9 +92,9 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Relieves the node `start`, which holds one position (say, third owner) in too many partitions. Swaps owners
-    /// within the lists of one or more partitions. Afterwards `start` holds the position in one partition fewer, and a
-    /// node below its quota holds it in one more. Returns `false` if no such swaps exist.
+    /// Evens out how often nodes are the k-th owner of a partition, for one k. The node `start` is the k-th owner too
+    /// often. This method reorders some owner lists, so that `start` is the k-th owner of one partition fewer. A node
+    /// that was the k-th owner too rarely gains one. Returns `false` if no such reordering exists.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -135,7 +135,7 @@ impl<'a> Column<'a> {
             .map(move |i| row[i])
     }
 
-    /// Swaps two owners in the owner list of partition `p`, so that `node` takes the list position of the node `from`.
+    /// Swaps the nodes `node` and `from` in the owner list of partition `p`. Both already own the partition.
     fn swap(&mut self, p: u32, node: u32, from: u32) {
         let start = p as usize * self.layout.width;
         let row = &mut self.table[start..start + self.layout.width];

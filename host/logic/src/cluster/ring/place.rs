@@ -222,8 +222,9 @@ impl<'a> Rebalance<'a> {
         open > needed
     }
 
-    /// Whether a partition's owners still alternate between zones if `node` is put into the list entry `slot`. A
-    /// keyspace uses the first N owners of the list, so every prefix must be spread over zones.
+    /// Whether a partition's ordered list of owners still alternates between zones if `node` fills one entry. `slot` is
+    /// that entry's index in the table of all owner lists. A keyspace uses the first N owners of a list, so every
+    /// prefix of the list must be spread over zones.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -352,10 +353,11 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Reuses an augmenting path to move more partitions: each node on the path passes another partition to the next
-    /// node. A new path search for each partition would be too slow when thousands of partitions move.
+    /// Rebalances more partitions along `path`, a chain of nodes in which each node passes a partition to the next.
+    /// Searching for a new chain for each partition would be too slow when thousands of partitions move.
     ///
-    /// The path remains the cheapest one, because these moves never lower the number of data transfers on another path.
+    /// A chain's cost is its number of data transfers. The repeated moves make no other chain cheaper, so `path`
+    /// remains the cheapest.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -388,8 +390,9 @@ impl<'a> Rebalance<'a> {
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// Relaxes edges in the search for the cheapest augmenting path. Tries each node as the new owner of the partition
-    /// copy `slot`. If that gives a path to the node with fewer data transfers than before, queues the node.
+    /// Extends the search for the cheapest chain of partition moves by one move. Tries each cluster node as the new
+    /// owner of the replica `slot`. Queues the node if this chain needs fewer data transfers than the node's best chain
+    /// so far.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -404,8 +407,8 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Whether `node` already stores the data for the partition copy `slot`, as a current or former owner of the
-    /// partition.
+    /// Whether `node` already stores a partition's data, as a current or former owner. `slot` identifies the partition
+    /// and one of its replicas: it is `partition * width + position`.
     fn had(&self, slot: u32, node: u32) -> bool {
         let partition = slot as usize / self.layout.width;
         let start = partition * self.layout.width;
@@ -430,12 +433,13 @@ impl<'a> Rebalance<'a> {
 struct Search {
     /// For each node, the cost of the cheapest known chain of partition moves to that node, in data transfers.
     cost: Vec<u32>,
-    /// The back pointers of the shortest-path search. For each node, holds the partition copy that the node receives in
-    /// the last move of its cheapest known path.
+    /// The back pointers of the search for the cheapest chain of partition moves. For each cluster node, holds the
+    /// replica that the node receives at the end of its cheapest known chain, as an index into the table of owners.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
-    /// The underloaded node to which the search has found the cheapest path so far.
+    /// The best result so far of the search for a chain of partition moves: the underloaded cluster node that can gain
+    /// a partition with the fewest data transfers.
     found: Option<u32>,
 }
 
@@ -460,7 +464,8 @@ impl Search {
         }
     }
 
-    /// Returns the node with the lowest path cost that the search has not expanded yet.
+    /// Returns the next cluster node to visit in the search for a chain of partition moves: the unvisited node whose
+    /// chain needs the fewest data transfers.
     fn next(&mut self) -> Option<u32> {
         while let Some((_, node)) = self.queue.pop_front() {
             if !core::mem::replace(&mut self.done[node as usize], true) {

@@ -29,26 +29,27 @@ pub(super) struct Layout {
     pub(super) nodes: Vec<NodeId>,
     /// Zone of each node.
     pub(super) zone_of: Vec<u32>,
-    /// Nodes of each zone.
+    /// For each zone, the indices of the nodes in that zone.
     pub(super) zones: Vec<Vec<u32>>,
     weights: Vec<u64>,
 }
 
-/// Limits on how many of a partition's owners may be in each zone. The limits apply either to all owners or to the
-/// first N.
+/// Limits on how many of a partition's owners may be in each zone, for one replication factor N. The ring may list more
+/// than N owners per partition; the limits apply to the first N.
 #[derive(Debug)]
 pub(super) struct Spread {
-    /// For each zone, the minimum number of a partition's owners in that zone. The minimum is 0 unless there are fewer
-    /// zones than owners.
+    /// For each zone, how many owners every partition must have in that zone. This is 0 unless the cluster has fewer
+    /// zones than a partition has owners.
     pub(super) low: Vec<u8>,
     /// For each zone, the maximum number of a partition's owners in that zone. The maximum is 1 unless there are fewer
     /// zones than owners.
     pub(super) high: Vec<u8>,
-    /// The number of owners per partition, minus the sum of the zones' minimum numbers of owners.
+    /// The number of a partition's owners that remain to be placed after each zone has got its required minimum
+    /// (`low`).
     pub(super) extra: usize,
 }
 
-/// The exact number of partition copies that each zone and each node should own, in fixed point.
+/// The ideal, fractional number of partition replicas for each zone and each node, as fixed-point numbers.
 struct Shares {
     zones: Vec<u64>,
     nodes: Vec<u64>,
@@ -108,8 +109,8 @@ impl Layout {
         self.zone_of[node as usize] as usize
     }
 
-    /// The minimum and maximum number of owners per zone, counting only a partition's first `prefix` owners. These
-    /// limits give the most even spread over zones.
+    /// Returns the minimum and maximum number of a partition's owners per zone that spread the owners most evenly.
+    /// `prefix` is the replication factor: a keyspace uses that many nodes from the start of a partition's owner list.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
         let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
@@ -145,11 +146,12 @@ impl Layout {
         })
     }
 
-    /// Computes each node's quota: the number of partitions that the node should own if the replication factor is
-    /// `prefix`.
+    /// Computes each node's quota: the number of partitions that the node should own at the replication factor
+    /// `prefix`. A keyspace uses that many nodes from the start of a partition's owner list.
     ///
     /// `kept` has the number of partitions that each node owns now. Rounding favours those numbers, to avoid moving
-    /// data. `max` is an optional upper limit for each node: its quota at a larger replication factor.
+    /// data. `max` optionally limits each quota to the node's quota at a larger replication factor, because lowering
+    /// the factor only removes owners.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -183,9 +185,9 @@ impl Layout {
         quotas
     }
 
-    /// Computes each zone's and each node's fractional share of the partition copies. `prefix` is the replication
-    /// factor. Shares are proportional to weights, except that each zone must stay within its minimum and maximum
-    /// number of copies.
+    /// Computes each zone's and each node's fractional share of the replicas, counting the first `prefix` owners of
+    /// each partition. Shares are proportional to weights, except that each zone must stay within its minimum and
+    /// maximum number of replicas.
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -223,8 +225,9 @@ fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// Returns the lowest `level` for which `enough(level)` is true, by binary search. A level is a number of partitions
-/// per unit of node weight. `cap` is the most partitions that one node can own, and bounds the search.
+/// Finds by binary search the lowest `level` for which the caller's predicate `enough` is true. A node's share of the
+/// partitions is `level` times its weight, but at most `cap`. The search ends at the level that gives `cap` partitions
+/// to a node of weight 1.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {

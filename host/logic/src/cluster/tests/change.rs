@@ -31,7 +31,7 @@ pub(super) fn begin(state: &mut State) {
     apply(state, &[entry]);
 }
 
-/// Applies the `Hold` log entries with which the new owners report that they have fetched each moving partition.
+/// Test helper: reports for each moving partition that its new owners have fetched it, by applying `Hold` entries.
 pub(super) fn hold_all(state: &mut State) {
     while let Some(change) = state.change.clone().filter(|change| !change.waits.is_empty()) {
         let (partition, gainers) = change.waits.first_key_value().unwrap();
@@ -331,14 +331,14 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     // Node 1 starts five times, with boot ids 12 to 16. The cluster never accepts boots 13 and 14. The cluster accepts
     // boot 15, but the node restarts before it has stored that fact.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // The cluster refuses a start from any older copy of the data directory, because the copy lacks the latest boot id,
-    // 16.
+    // Each start of a node stores a new boot id in its data directory; the latest one here is 16. A backup of the
+    // directory lacks that id, so the cluster must refuse a start from the backup.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // The node tells tombstone GC that all its writes up to epoch 30 have ended, so other nodes may purge tombstones.
-    // From then on, the node may not restart from an older backup of its data directory. The backup may lack the purged
-    // tombstones, and would bring deleted values back.
+    // Let the node report to tombstone GC that all its writes up to some epoch (here 30) have ended. Other nodes may
+    // then purge tombstones. So the cluster must refuse a restart of the node from an older backup: the backup may lack
+    // those tombstones, and would bring deleted values back.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -108,7 +108,8 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // Also check that the write is on W owners, because the next change of N, R or W relies on that.
+                // A write from before the change must be on at least W owners under the new settings. The next change
+                // of N, R or W assumes that every acknowledged write is on W owners.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -187,7 +188,8 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert_eq!(state.owners_of(PartitionId(0), ID).w, [2, 3], "writes fail while one owner of three is down");
     apply(&mut state, &[alter(3, 2, 2)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 2, 2), true, None));
-    // If two keyspaces change their quorums together and one cancels, the change continues for the other keyspace.
+    // One cluster change alters the quorums of two keyspaces. If an operator reverts one keyspace's quorums, the change
+    // continues for the other keyspace.
     apply(&mut state, &[alter(3, 2, 3), other(3, 3, 3)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 2, 2)]);
@@ -195,12 +197,14 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // Begin to raise R from 1 to 2. A request for R = 1, W = 1 then cancels that increase, and also lowers W at once.
+    // Begin to reconfigure the keyspace from R = 1, W = 2 to R = 2, W = 2. Altering it to R = 1, W = 1 then cancels the
+    // increase of R, and lowers W at once.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
     assert_eq!((has(&state), state.change.is_none(), state.due()), ((3, 1, 1), true, None));
-    // A running change that lowers R can't be cancelled, because some partitions may already be read with the lower R.
+    // An operator can't cancel a reconfiguration that is lowering a keyspace's R. Reads of some partitions may already
+    // use the lower R.
     apply(&mut state, &[alter(3, 3, 1)]);
     begin_copies(&mut state);
     complete(&mut state);
@@ -210,8 +214,8 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert!(state.change.is_some(), "the change that lowers R continues");
 }
 
-/// Some changes of R and W take effect immediately. A node that has missed any number of these changes still reads
-/// every acknowledged write, provided that the current settings have R + W > N.
+/// Tests that a node with outdated R and W settings still reads every acknowledged write. The node may have missed any
+/// number of those changes of R and W that take effect immediately. The current settings must have R + W > N.
 #[test]
 fn no_series_of_alters_breaks_the_reads_of_an_outdated_node() {
     let all = || (1..=3).flat_map(|r| (1..=3).map(move |w| Copies { n: 3, r, w }));

@@ -56,9 +56,9 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // Node 1 reported that its writes after epoch 12 will have timestamps above 300. Its writes in epochs 11 and 12 may
-    // have lower timestamps. So the GC watermark for epoch 10 can't use 300 as a lower bound for the timestamps of
-    // later writes.
+    // In this test, tombstone GC has reached epoch 10, and needs a lower bound for the timestamps of all writes in
+    // later epochs. Node 1 has only promised timestamps above 300 for its writes after epoch 12. Its writes in epochs
+    // 11 and 12 may have lower timestamps, so the bound stays zero.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");
@@ -197,8 +197,8 @@ fn drained_at(node: u64, epoch: u64, wall_ms: u64) -> Entry {
     Entry::DrainedAt { node: NodeId(node), incarnation: Incarnation(1), watermark: watermark(epoch, 0), wall_ms }
 }
 
-/// Makes all three members report to tombstone GC that they have finished all writes up to the current epoch minus 2.
-/// `walls_ms` holds the wall clock time that each member reports.
+/// Test helper: makes all three members report to tombstone GC that they have finished all writes that began two or
+/// more cluster epochs ago. `walls_ms` holds the wall clock time that each member reports.
 fn close(state: &mut State, walls_ms: [u64; 3]) -> Option<Horizon> {
     let epoch = state.epoch.0 - 2;
     must(state, (1..).zip(walls_ms).map(|(node, wall_ms)| drained_at(node, epoch, wall_ms)));

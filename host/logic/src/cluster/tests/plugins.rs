@@ -1,4 +1,4 @@
-//! Tests of the plugin life cycle in the state machine alone, without distributing plugins to nodes.
+//! Tests of the plugin life cycle in the cluster's Raft state machine alone, without distributing plugins to nodes.
 
 use super::*;
 use crate::port::{Policy, Role};
@@ -98,7 +98,8 @@ pub(super) fn entries() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// Asserts the plugin invariants of every reachable state.
+/// Asserts that the plugin data in one cluster state is consistent. For example, no two plugins have the same name and
+/// version, and only members hold plugins.
 pub(super) fn check_invariants(state: &State) {
     assert!(state.plugins.len() <= PLUGINS_MAX);
     let mut names: Vec<String> = state.plugins.values().map(Plugin::full_name).collect();
@@ -136,7 +137,8 @@ fn the_first_quarantine_ends_by_itself_and_the_next_one_does_not() {
     assert!(matches!(refused(&state, &first), Refusal::Order(_)), "another node was faster");
     apply(&mut state, &[pause(1, 2)]);
     assert_eq!((ends(&state), state.ends_by_itself(hash_of(1))), (None, false));
-    // After an operator has released the plugin, its next quarantine is temporary again.
+    // A plugin's first quarantine is temporary, and its second is permanent. When an operator lifts the quarantine, the
+    // count restarts, so the next quarantine is temporary.
     apply(&mut state, &[release(1), pause(1, 2)]);
     assert!(state.ends_by_itself(hash_of(1)));
     // When an operator quarantines a plugin, the quarantine is permanent, even if a temporary one was in effect.
@@ -297,7 +299,8 @@ fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     assert_eq!((quarantined.node, quarantined.since, state.epoch), (NodeId(3), Epoch(epoch.0 + 1), Epoch(epoch.0 + 1)));
     assert_eq!(policy(&state).resolver, ResolverHash::NONE);
 
-    // While its resolver is in quarantine, the keyspace's R and W can still be altered. The quarantine continues.
+    // The keyspace's R and W can still be altered while its resolver plugin is quarantined (disabled). The plugin stays
+    // quarantined.
     let altered = Keyspace { r: 1, w: 3, ..resolved_by(1, "1.0.0") };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: altered.clone() }]);
     assert_eq!(policy(&state).resolver, ResolverHash::NONE);
@@ -335,8 +338,8 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
         apply(&mut state, std::slice::from_ref(&end));
         assert_eq!(shadowing(&state), None, "{end:?}");
     }
-    // A keyspace keeps testing its candidate resolver after an alteration that leaves the active resolver unchanged. A
-    // new candidate replaces the old one.
+    // A keyspace can run a candidate plugin as a trial beside its real conflict resolver. Altering the keyspace's R and
+    // W does not end the trial. Starting a trial of another plugin replaces the candidate.
     apply(&mut state, &[alter("default", 3, 1, 3), install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3)]);
     assert!(shadowing(&state).is_some());
     apply(&mut state, &[shadow(2, "default", true)]);

@@ -1,11 +1,19 @@
 //! The stored format of digests in [`Table::Digests`].
 //!
+//! A *page* is a snapshot of the anti-entropy digests of one keyspace in one partition. *Deltas* are the changes that
+//! one commit made to the digests. `|` separates fields.
+//!
 //! ```text
-//! 0                          format marker: if present, the stored digests match the records
-//! 1 | partition u16 | keyspace u32  a page: varint last commit | varint epochs + 1, then per part (base first)
-//!                            varint epoch | bitmap of nonzero buckets | their digests
-//! 2 | commit u64             deltas: u16 partition | varint keyspace | u16 bucket | varint epoch | u128
+//! marker  key:   0
+//!         value: the format version; if present, the stored digests match the records
+//! page    key:   1 | u16 partition | u32 keyspace
+//!         value: varint last commit | varint number of parts | parts
+//!         part:  varint epoch | bitmap of nonzero buckets | their digests
+//! deltas  key:   2 | u64 commit
+//!         value: for each change: u16 partition | varint keyspace | u16 bucket | varint epoch | u128 digest
 //! ```
+//!
+//! A page's first part sums the digests of all old epochs. Each further part covers one of the latest two epochs.
 //!
 //! Pages and deltas end in an xxh3-64 checksum of the preceding bytes. Keys are big-endian, values little-endian.
 
@@ -22,7 +30,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const MARK: &[u8] = &[0];
 /// The version of the format in which digests are stored.
 pub(super) const FORMAT: &[u8] = &[2];
-/// The key prefix of digest checkpoints. Each checkpoint (a page) covers one keyspace in one partition.
+/// The key prefix of the stored snapshots of anti-entropy digests. Each snapshot covers one keyspace in one partition.
 pub(super) const PAGES: &[u8] = &[1];
 /// The key prefix of the log of digest changes.
 pub(super) const LOG: &[u8] = &[2];

@@ -5,16 +5,16 @@ use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
-/// One checkpoint is written for every `FLUSH_EVERY` logged digest changes. A checkpoint holds the digests of one
-/// keyspace in one partition, and takes at most 48 KiB. That averages about 24 bytes per change. Smaller checkpoints
-/// are written after fewer changes.
+/// The number of changes to anti-entropy digests that a node logs for each full-size checkpoint that it writes. A
+/// checkpoint is a snapshot of one keyspace's digests in one partition. Its full size is 48 KiB, which averages about
+/// 24 bytes per change. A smaller checkpoint needs proportionally fewer changes.
 pub const FLUSH_EVERY: usize = 2_048;
 
-/// Maximum number of digests for one keyspace in one partition. Each bucket has up to three digests: two for the latest
-/// two epochs, and one for all older epochs.
+/// Maximum number of anti-entropy digests for one keyspace in one partition. Each bucket (hash range) of the partition
+/// has up to three digests: for the latest epoch, for the previous epoch, and for all older epochs.
 const PAGE_DIGESTS_MAX: usize = 3 * BUCKETS as usize;
 
-/// The fixed cost of writing one checkpoint of digests. It equals the cost of writing this many digests.
+/// The fixed overhead of writing one snapshot of anti-entropy digests to disk, as an equivalent number of digests.
 const PAGE_COST: usize = 32;
 
 pub(super) type PageId = (PartitionId, KeyspaceId);
@@ -24,9 +24,11 @@ pub(super) type PageId = (PartitionId, KeyspaceId);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Page {
     base: Part,
-    /// The bucket digests of the latest epoch, preceded by those of the previous epoch if there are any.
+    /// The anti-entropy digests of the records written in the latest two cluster epochs: up to two entries, oldest
+    /// first. Each entry has one digest per bucket.
     epochs: Vec<(Epoch, Part)>,
-    /// The first commit that changed these digests since their last checkpoint. `None` if the checkpoint is up to date.
+    /// The sequence number of the first storage commit that changed these anti-entropy digests since their last
+    /// snapshot on disk. `None` if the snapshot is up to date.
     pub(super) dirty: Option<u64>,
 }
 
@@ -64,11 +66,11 @@ impl Page {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds this page's digests for some epochs to `into`. `age` selects the current epoch (`current`), the previous
-    /// epoch, all older epochs, or all epochs.
+    /// Adds to `into` the anti-entropy digests of the records that `age` selects. `age` selects by the cluster epoch of
+    /// the write: the epoch `current`, the previous epoch, all older epochs, or all epochs.
     ///
-    /// Only the latest two epochs have separate digests. If the page has an epoch after `current`, the requested
-    /// digests may already be summed with older ones. The method then returns false, unless `age` selects all epochs.
+    /// Returns false if `self` has digests of an epoch after `current`, unless `age` selects all epochs. Only the
+    /// latest two epochs have separate digests, so the requested ones may be impossible to separate.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -103,14 +105,17 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// The number of digest changes that must be logged before these digests may be checkpointed. A larger checkpoint
-    /// needs more changes, so the average number of checkpoint bytes per change stays bounded.
+    /// Returns the cost of writing a snapshot of these anti-entropy digests to disk. The unit is digest updates: each
+    /// update adds one to the budget for snapshots. A larger snapshot costs more, so the snapshot bytes per update stay
+    /// bounded.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)
     }
 
-    /// Builds a page of digests from (epoch, digests) pairs. Returns `None` for an empty list or more than three pairs.
+    /// Builds the anti-entropy digests of one keyspace in one partition from their stored form. The first element of
+    /// `parts` covers the records of all old cluster epochs. Up to two more cover the latest two epochs. Returns `None`
+    /// unless there are one to three elements.
     pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;

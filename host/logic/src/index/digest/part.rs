@@ -33,7 +33,7 @@ impl PartialEq for Part {
 impl Eq for Part {}
 
 impl Part {
-    /// Adds to a bucket's digest, with wrapping.
+    /// Adds `digest` to the digest of `bucket`, with wrapping addition.
     pub(super) fn add(&mut self, bucket: u16, digest: u128) {
         let bucket = bucket % BUCKETS as u16;
         match self {
@@ -79,7 +79,8 @@ impl Part {
         sparse.iter().copied().chain(dense)
     }
 
-    /// The number of digests in memory, as an estimate of the stored size.
+    /// Returns the number of bucket digests that `self` holds in memory. It estimates how many digests a snapshot of
+    /// `self` writes to disk.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Sparse(sparse) => sparse.len(),

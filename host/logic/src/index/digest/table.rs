@@ -12,11 +12,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// Each entry of the digest log counts as this many extra digest changes when the next checkpoint is scheduled. Without
-/// this, many small commits would trigger too few checkpoints to keep the log bounded.
+/// The overhead of one entry in the on-disk log of changes to anti-entropy digests, as an equivalent number of changes.
+/// Logged changes trigger snapshots, which shorten the log. Without this overhead, many small commits would trigger too
+/// few snapshots to keep the log bounded.
 const ENTRY_COST: usize = 3;
 
-/// Obsolete entries of the digest log are deleted only once at least this many have accumulated.
+/// The minimum number of entries to delete at once from the on-disk log of changes to anti-entropy digests. An entry
+/// can be deleted when snapshots of the digests include all its changes.
 const TRIM_EVERY: u64 = 1_024;
 
 /// While the digests are recomputed from the records, progress is reported once per this many records.
@@ -36,19 +38,21 @@ struct Staged {
     trimmed: u64,
 }
 
-/// All anti-entropy digests of one node. Also tracks which digest checkpoints and logged changes are on disk.
+/// All anti-entropy digests of one node, in memory. Also manages their copy on disk, which consists of snapshots
+/// (checkpoints) and a log of later changes.
 #[derive(Debug, Default)]
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
     pages: BTreeMap<PageId, Page>,
-    /// The digest pages that changed since their last checkpoint, ordered by the first commit that changed them.
+    /// The (partition, keyspace) pairs whose digests have changed since their last snapshot on disk. Ordered by the
+    /// first commit that changed them.
     dirty: BTreeSet<(u64, PageId)>,
-    /// Whether the store has the entry that marks its digests as valid.
+    /// Whether the store contains the marker key which says that the stored anti-entropy digests match the records.
     marked: bool,
-    /// The sequence number of the next commit to the digest log. Numbering starts at 1.
+    /// The sequence number of the next entry in the on-disk log of changes to the digests. Numbering starts at 1.
     next: u64,
-    /// The budget for writing checkpoints, which limits their rate. It grows with each digest change that is logged,
-    /// and shrinks with each checkpoint that is written.
+    /// The budget that limits how often snapshots of the anti-entropy digests are written to disk. Each update of a
+    /// digest adds to the budget, and each snapshot spends some of it.
     credit: usize,
     /// The entries of the digest log with a commit number below this value have been deleted.
     trimmed: u64,
@@ -86,8 +90,8 @@ impl DigestTable {
         }
         let Some(mut table) = recompute_with_progress(store, copies, progress)? else { return Ok(None) };
         (table.next, table.trimmed) = (1, 1);
-        // Delete invalid digests even if the store has no records. Otherwise the invalid digests would be mixed with
-        // the digests of later commits.
+        // The stored anti-entropy digests could not be loaded. Delete what is left of them, even if the store has no
+        // records. Otherwise the remains would be mixed with the digests of later commits.
         let mut is_left = false;
         store.scan(Table::Digests, codec::MARK, Some(codec::LOG_END), &mut |_, _| {
             is_left = true;
@@ -99,8 +103,8 @@ impl DigestTable {
         Ok(Some(table))
     }
 
-    /// Loads the digest checkpoints, and replays the log of later digest changes. Returns `None` if the digests are
-    /// missing or damaged.
+    /// Loads the anti-entropy digests from disk: reads their snapshots, and replays the log of later changes. Returns
+    /// `None` if the stored digests are missing or damaged.
     fn load(store: &dyn Store) -> Result<Option<Self>, StoreError> {
         if store.get(Table::Digests, codec::MARK)?.is_none_or(|mark| mark != codec::FORMAT) {
             return Ok(None);
@@ -167,8 +171,8 @@ impl DigestTable {
         Ok(())
     }
 
-    /// Sets the known keyspaces and their replication factors. While a keyspace's factor changes, pass the larger one.
-    /// The digests of other keyspaces stay in the table, but anti-entropy ignores them.
+    /// Sets the existing keyspaces and their replication factors. While a keyspace's factor changes, pass the larger
+    /// one. If a keyspace is not listed, its digests are kept, but anti-entropy ignores them.
     pub fn set_keyspaces(&mut self, keyspaces: impl IntoIterator<Item = (KeyspaceId, u8)>) {
         self.copies = keyspaces.into_iter().collect();
     }
@@ -179,8 +183,9 @@ impl DigestTable {
         self.copies.get(&keyspace).copied()
     }
 
-    /// Returns the batch that persists the digest changes `deltas`. The batch adds an entry to the digest log, writes
-    /// any checkpoints that are due, and deletes obsolete log entries.
+    /// Returns the storage batch that persists `deltas`, the changes to the anti-entropy digests. The digests are
+    /// stored as snapshots plus a log of later changes. The batch appends to that log, writes any snapshots that are
+    /// due, and deletes log entries that the snapshots cover.
     pub fn stage(&mut self, deltas: Vec<Delta>) -> Batch {
         debug_assert!(self.staged.is_none(), "the previous stage was not finished");
         let mut batch = Vec::new();
@@ -195,7 +200,7 @@ impl DigestTable {
         let mut flushed = Vec::new();
         for (_, id) in &self.dirty {
             let Some(left) = credit.checked_sub(self.pages[id].cost()) else { break };
-            // The checkpoint includes only the digest changes of earlier commits, because the current commit may still
+            // Write a snapshot of the digests as they were before the current commit, because that commit may still
             // fail.
             batch.push(codec::put(codec::page_key(*id), codec::encode_page(&self.pages[id], self.next - 1)));
             flushed.push(*id);
@@ -208,8 +213,8 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // `credit` is the budget for writing checkpoints, and grows with each logged digest change. Cap it, so that it
-        // does not accumulate while no checkpoint is needed.
+        // `credit` counts the digest updates that have not yet been spent on writing a snapshot of the digests. Cap it,
+        // so that it does not accumulate while no snapshot is needed.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
@@ -243,9 +248,10 @@ impl DigestTable {
         }
     }
 
-    /// Returns the bucket digests of the records that `range` selects. Returns `None` if this node has records from an
-    /// epoch after `range.epoch`. Only the latest two epochs have separate digests, so those of `range.epoch` may
-    /// already be summed with older ones.
+    /// Returns the anti-entropy digest of each bucket, over the records that `range` selects.
+    ///
+    /// Returns `None` if this node has records from a cluster epoch after `range.epoch`. A node keeps separate digests
+    /// only for its latest two epochs, so it may be unable to separate the requested ones.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();
@@ -297,8 +303,8 @@ impl DigestTable {
         self.pages.get(&(partition, keyspace))?.first_filled(bucket)
     }
 
-    /// Returns the first partition that still has digests of a dropped keyspace. A keyspace counts as dropped if it is
-    /// unknown and its id is below `next`, the first unassigned id.
+    /// Returns the first partition that still has anti-entropy digests of a dropped keyspace. A keyspace counts as
+    /// dropped if its id is below `next`, the first unassigned id, and the last `set_keyspaces` call did not list it.
     #[must_use]
     pub fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
         let is_dropped = |keyspace: KeyspaceId| keyspace < next && self.copies(keyspace).is_none();
@@ -330,7 +336,7 @@ impl DigestTable {
         differ.into_iter().collect()
     }
 
-    /// The (partition, keyspace) pairs for which this node keeps digests.
+    /// Returns the (partition, keyspace) pairs for which this node keeps anti-entropy digests of its records.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionId, KeyspaceId)> + '_ {
         self.pages.keys().copied()
     }
@@ -341,7 +347,8 @@ impl DigestTable {
         self.pages.range(all).map(|((_, keyspace), page)| (*keyspace, page))
     }
 
-    /// The number of entries in the log of digest changes. A restart would read all of them.
+    /// Returns the number of entries in the on-disk log of changes to the anti-entropy digests. A restart reads the
+    /// whole log to rebuild the digests in memory.
     #[must_use]
     pub fn log_entries(&self) -> u64 {
         self.next.saturating_sub(self.trimmed)

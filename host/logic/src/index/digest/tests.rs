@@ -12,8 +12,8 @@ use crate::testing::{COPIES, Disk, FIRST, FakeResolver, PARTITION_BITS, formed, 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-/// Returns the bucket digests for every combination of partition, replication factor and epochs that anti-entropy could
-/// request.
+/// Returns the bucket digests for every request that anti-entropy could make. A request names a partition, a minimum
+/// replication factor, and how many cluster epochs ago the records were written.
 fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<BucketDigests>)> {
     let ranges = (0..1 << PARTITION_BITS).flat_map(|partition| {
         (2..=3).flat_map(move |copies_min| {
@@ -261,9 +261,9 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
         }
     }
     assert_matches_records(&disk, 5);
-    // The log of digest changes also stays bounded under many small commits. Checkpoints, which shorten the log, are
-    // scheduled by counting changes. Each commit here counts as 4: its 1 real change, plus 3 for the overhead of a log
-    // entry.
+    // Check that the on-disk log of digest changes stays bounded under many small commits. Snapshots of the digests
+    // shorten the log, and are due after a number of changes. Each commit here counts as 4 changes: 1 real change, plus
+    // 3 for the overhead of its log entry.
     for i in 0..12_000u64 {
         let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }

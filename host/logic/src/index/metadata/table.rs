@@ -46,12 +46,13 @@ struct Single {
     /// (incarnation), and the version's epoch. [`ORIGIN_BITS`] has their bit widths.
     origin: u64,
     expires_s: u32,
-    /// Encodes the value's size: 1 means a tombstone, and any larger number is the size in bytes plus 2.
+    /// The value's size in bytes plus 2, or 1 for a tombstone. An empty value is stored as 2, and 0 is unused.
     size: NonZeroU32,
 }
 
-/// The bit widths of the node id, the node's boot number (incarnation) and the epoch in a packed cache entry. If one of
-/// the three does not fit, the record gets an unpacked entry.
+/// The bit widths of three numbers that the metadata cache packs into one `u64`: the id of the node that wrote a
+/// version, that node's boot number, and the cluster epoch of the write. If one does not fit, the record gets an
+/// unpacked cache entry.
 const ORIGIN_BITS: [u32; 3] = [22, 18, 24];
 
 fn pack(numbers: [u64; 3]) -> Option<u64> {
@@ -216,8 +217,9 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts entries in roughly FIFO order until at most `bytes` are in use. Removing an entry moves the newest entry
-    /// into the gap. The eviction cursor (`hand`) steps over that entry, so that it is not evicted next.
+    /// Evicts cache entries in roughly FIFO order until at most `bytes` are in use. Removal works like `swap_remove`:
+    /// the newest entry takes the index of the evicted one. So the eviction cursor (`hand`) then advances, to avoid
+    /// evicting the newest entry next.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

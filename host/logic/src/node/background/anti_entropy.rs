@@ -50,7 +50,7 @@ pub struct SyncStats {
     pub demanded: u64,
     /// The number of anti-entropy comparisons in progress.
     pub running: u64,
-    /// Comparisons that found no difference.
+    /// The number of anti-entropy comparisons that found no difference.
     pub clean: u64,
     /// Comparisons that repaired all differences they found.
     pub repaired: u64,
@@ -59,7 +59,8 @@ pub struct SyncStats {
     /// The number of on-demand comparisons that were given up. An operator's request or a missed write starts such a
     /// comparison.
     pub given_up: u64,
-    /// Comparisons that found different resolver plugins on the other owner. An operator must intervene.
+    /// The number of anti-entropy comparisons that found different resolver plugins on the peer. An operator must
+    /// intervene.
     pub plugin_drift: u64,
     /// Pairs of (partition, other owner) whose last comparison found different resolver plugins.
     pub drifting: u64,
@@ -86,35 +87,35 @@ struct Running {
     deadline: MonoUs,
 }
 
-/// The remaining work of one anti-entropy comparison. A comparison runs up to three sessions ([`Age`]): for the records
-/// written in older epochs, in the previous epoch and in the current epoch.
+/// The remaining work of comparing one partition with a peer. Anti-entropy compares up to three groups of records in
+/// turn ([`Age`]): those written in older cluster epochs, in the previous epoch and in the current epoch.
 #[derive(Debug, Default)]
 struct Remaining {
     ages: VecDeque<Age>,
-    /// The retries left for an on-demand comparison; `None` for other comparisons.
+    /// The retries left if an operator or a missed write triggered this anti-entropy comparison; otherwise `None`.
     demanded: Option<u8>,
     /// Whether this node failed to store any version that it received from the peer during this comparison.
     is_refused: bool,
 }
 
-/// Why a partition move or tombstone GC started an anti-entropy comparison. Such a comparison covers the records of all
-/// epochs in one session.
+/// The goal of an anti-entropy comparison that is part of a partition move or of tombstone GC. Such a comparison covers
+/// all records in one pass, regardless of when they were written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
     Fetch,
-    /// This node no longer owns the partition, and sends its records to a current owner. The number is the lowest
-    /// replication factor of the keyspaces to send.
+    /// This node no longer owns the partition, and sends its records to a current owner. The `u8` selects the keyspaces
+    /// to send: those with at least this replication factor. Keyspaces with a lower factor have fewer owners.
     HandOver(u8),
-    /// Tombstone GC must compare the partition's owners before they may purge the tombstones up to the given epoch.
+    /// Tombstone GC syncs the records of the partition's owners. It must do so before it purges the tombstones that
+    /// were written up to this cluster epoch.
     Gc(Epoch),
 }
 
 /// The event that a running anti-entropy comparison needs before it can continue.
 #[derive(Debug)]
 enum WaitingFor {
-    /// Anti-entropy waits for the local disk: either for the given number of writes or, if that number is zero, for one
-    /// read.
+    /// Anti-entropy waits for the local disk. `Disk(0)` waits for one read, and any other `Disk(n)` for `n` writes.
     Disk(usize),
     /// Anti-entropy waits until the rate limit allows sending this request.
     Budget(SyncAsk),
@@ -159,7 +160,7 @@ impl Node {
     }
 
     /// Notes that a client wrote to a partition. For the next `sync_quiet_ms`, periodic anti-entropy skips the
-    /// partition's records that were written in the current epoch.
+    /// partition's newest records: those written since the cluster epoch last changed.
     pub(crate) fn sync_note_write(&mut self, now: MonoUs, partition: PartitionId) {
         self.anti_entropy.last_write.insert(partition, now);
     }
@@ -206,7 +207,8 @@ impl Node {
         let epoch = self.state.epoch;
         let old = |(tag, running): (&Tag, &Running)| {
             let (range, hands_over) = (running.session.range(), matches!(running.purpose, Some(Purpose::HandOver(_))));
-            // A comparison that started before a purge could bring deleted records back.
+            // Restart an anti-entropy comparison that began before the partition's latest tombstone purge. It could
+            // bring deleted records back.
             let watermark_moved = range.purged != self.state.watermark(range.partition).epoch && !hands_over;
             (range.epoch != epoch || watermark_moved).then_some(*tag)
         };
@@ -298,8 +300,8 @@ impl Node {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // A handover only sends records, so it can't bring purged records back to this node. The two nodes
-            // therefore need not have purged tombstones up to the same epoch.
+            // A former owner that hands a partition over receives no records, so it can't get purged records back. It
+            // therefore need not have purged the same tombstones as the recipient.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -401,7 +403,7 @@ impl Node {
         }
     }
 
-    /// Handles the result of storing one version that a comparison received.
+    /// Handles the result of storing one version that anti-entropy received from another owner.
     pub(crate) fn sync_written(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
         if self.anti_entropy.served.contains_key(&tag) {
             self.serve_written(step, tag, outcome);
@@ -495,8 +497,8 @@ impl Node {
         }
         running.remaining.is_refused |= !running.session.stored_all();
         let is_whole = running.remaining.demanded.is_some() && running.remaining.ages.is_empty();
-        // Scrub relies on this comparison to repair damaged records. Report success to scrub only if all received
-        // versions were stored. Otherwise scrub must request another comparison.
+        // Scrub repairs damaged records by requesting an anti-entropy comparison. Report success to scrub only if all
+        // versions received from the peer were stored. Otherwise scrub must request another comparison.
         if matches!(end, End::Clean | End::Repaired) && is_whole && !running.remaining.is_refused {
             let (partition, owner) = running.pair;
             self.scrub_compared(step, partition, owner);
@@ -521,8 +523,8 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // An attempt that times out takes much longer than one that the peer refuses. So divide the number of
-            // remaining retries by four, to limit the total time.
+            // This anti-entropy comparison timed out, which takes much longer than a refusal by the peer. So keep only
+            // a quarter of its remaining retries, to limit the total time.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
@@ -555,12 +557,12 @@ impl Node {
         }
     }
 
-    /// Computes the hash with which two owners check that they use the same conflict resolvers. It covers all keyspaces
-    /// with a replication factor of at least `copies_min`. If this node lacks a resolver plugin, it also hashes its own
-    /// id, so that the check fails with every peer.
+    /// Computes the hash with which two owners check, before anti-entropy, that they use the same conflict resolvers.
+    /// It covers the keyspaces that both store: those with a replication factor of at least `copies_min`. If this node
+    /// lacks a resolver plugin, it also hashes its own id, so that the check fails with every peer.
     ///
-    /// Keyspaces without records in the partition are hashed too, which avoids counting records per keyspace. Both
-    /// owners know the same keyspaces, because anti-entropy runs only between nodes in the same epoch.
+    /// Empty keyspaces are hashed too, which avoids counting records. Both owners know the same keyspaces, because
+    /// anti-entropy runs only between nodes with the same version of the cluster configuration.
     fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
@@ -579,8 +581,8 @@ impl Node {
     }
 }
 
-/// Whether the keyspace resolves conflicts on write with a plugin that this node does not have. A missing CRDT plugin
-/// or merge-on-read plugin gives `false`, because those plugins never change a stored record by themselves.
+/// Whether this node lacks a plugin that the keyspace needs to resolve conflicts during writes. Returns `false` for a
+/// missing CRDT plugin or merge-on-read plugin, because anti-entropy stores versions without running those.
 fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)

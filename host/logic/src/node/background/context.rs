@@ -8,8 +8,8 @@ use crate::node::Peer;
 use crate::node::serial::Serial;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// The node state that a background activity may read. The activity may change only `serial`, the counter that
-/// generates ids. For every other effect, the activity returns an action that the node executes.
+/// The node state that a background task, such as scrub, may read. The task may change only `serial`, the counter that
+/// generates ids. For every other effect, the task returns an action that the node executes.
 #[derive(Debug)]
 pub(crate) struct NodeContext<'a> {
     pub(crate) now: Now,

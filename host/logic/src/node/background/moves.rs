@@ -53,8 +53,8 @@ struct Incoming {
 #[derive(Debug)]
 struct Outgoing {
     progress: Progress,
-    /// The progress of the handover: for each replication factor, the owners that have received all of this node's
-    /// records.
+    /// For each replication factor, the owners that have received all of this node's records. Keyspaces with different
+    /// factors have different sets of owners, so each factor is handed over separately.
     copies: BTreeMap<u8, BTreeSet<NodeId>>,
     /// The handover starts only after all disk operations up to this id have finished. They may include writes that
     /// this node accepted while it was still an owner.
@@ -104,18 +104,18 @@ pub(crate) struct Moves {
     change: u64,
     /// The epoch in which the last partition of the current ring change switched to its new owners.
     closing: Option<Epoch>,
-    /// The epoch in which a keyspace was last dropped. `None` once this node has acknowledged the drop in the cluster's
-    /// Raft log.
+    /// The cluster epoch of the most recent drop of any keyspace. `None` once this node has acknowledged that drop in
+    /// the cluster's Raft log.
     unreported_drop: Option<Epoch>,
     /// The cluster epoch at this node's latest flush to disk. The node tells the cluster that it has reached an epoch
     /// only after a flush. Otherwise it could restart in an earlier epoch after a power cut.
     durable: Epoch,
     flushing: bool,
-    /// The id of the last disk operation submitted before a ring change most recently began or ended. Once that
-    /// operation has finished, so have all writes that this node accepted earlier.
+    /// The id of the latest disk operation at the time of the last start or end of a ring change. Once that operation
+    /// has finished, so have all writes that this node accepted earlier.
     change_barrier: JobId,
-    /// The partitions that this node owns in the current or next ring. Each value is the lowest replication factor N
-    /// for which this node is among the partition's first N owners.
+    /// Maps each partition that this node owns, in the current or next ring, to the node's best position in the
+    /// partition's owner list, from 1. The node stores the keyspaces with at least that replication factor.
     owned: BTreeMap<PartitionId, u8>,
     /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
@@ -124,8 +124,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The id of the last disk operation submitted before this node most recently stopped owning a partition. The
-    /// search for records to hand over starts after that operation has finished, so the search sees all earlier writes.
+    /// The id of the latest disk operation at the time this node last lost a partition. The node waits for that
+    /// operation before it searches its disk for records to send to new owners, so that it sees all earlier writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next Raft proposal about partition moves or dropped keyspaces.
@@ -217,17 +217,17 @@ impl Node {
             let old = self.state.owners(partition, n);
             let others = old.iter().copied().filter(|owner| *owner != self.me);
             let owners: Vec<NodeId> = others.filter(|owner| self.state.has_living(*owner)).collect();
-            // When the replication factor changes, this node may itself be an old owner of the partition. It then needs
-            // to fetch from one owner fewer, because its own copy counts.
+            // A new owner must fetch the partition from N - W + 1 old owners. When the replication factor changes, this
+            // node may itself be an old owner. Its own copy then counts as one of them.
             let needed = usize::from(n + 1 - w) - usize::from(old.contains(&self.me));
             (owners.clone(), needed.min(owners.len()))
         };
         least.into_iter().map(group).collect()
     }
 
-    /// Returns the nodes to which this node must hand over a partition: its owners in the keyspaces with replication
-    /// factor `copies`. Also returns how many of these nodes must receive the records before this node may delete its
-    /// own copy.
+    /// Returns the nodes to which this node must hand over a partition at the replication factor `copies`: the first
+    /// `copies` owners. Also returns how many of them must receive the records before this node may delete its own
+    /// copy.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -282,9 +282,9 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// If a keyspace's replication factor has changed, discards all handovers and searches the disk again for records
-    /// to hand over. A running deletion of a partition continues. That is safe, because its [`KeyspaceFilter`] covers
-    /// only keyspaces that were already handed over.
+    /// If a keyspace's replication factor has changed, restarts the sending of records that this node no longer owns:
+    /// forgets all progress, and searches the disk again. If the node is already deleting a partition's records, it
+    /// continues. That is safe, because the deletion's [`KeyspaceFilter`] covers only keyspaces already sent.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -298,7 +298,7 @@ impl Node {
         moves.copies = copies;
     }
 
-    /// When [`Self::moves_tick`] must run next.
+    /// Returns when the next work for partition moves is due, such as a fetch. Call [`Self::moves_tick`] at that time.
     pub(crate) fn moves_wake(&self) -> Option<MonoUs> {
         if !self.state.members.contains_key(&self.me) {
             return None;
@@ -356,9 +356,9 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// Returns the epoch, if any, for which this node must flush its store. A flush ensures that the node never
-    /// restarts in an earlier epoch. The node must flush before it acknowledges the end of a ring change or a keyspace
-    /// drop.
+    /// Returns the cluster epoch that this node must now make durable by flushing its store, if any. The node must do
+    /// so before it acknowledges the end of a ring change or a keyspace drop. Otherwise a crash could take it back to
+    /// an earlier cluster configuration.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -401,8 +401,8 @@ impl Node {
         (leaves && !has_hints).then_some(Entry::Left { node: me })
     }
 
-    /// Fetches a partition that this node gains, by running anti-entropy with the next of its old owners. Once enough
-    /// old owners are covered, flushes the fetched records to disk.
+    /// Fetches a partition that this node gains, by running anti-entropy with one old owner per call. Once the node has
+    /// synced with enough old owners to overlap every write quorum, flushes the fetched records to disk.
     fn fetch(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let Some(one) = self.moves.ins.get(&partition).filter(|_| !self.moves.is_dropping(partition, 0)) else {
@@ -428,8 +428,8 @@ impl Node {
         self.compare_with(step, partition, missing, Purpose::Fetch);
     }
 
-    /// Sends a partition that this node no longer owns to one of its current owners. Once enough owners have the
-    /// partition, this node keeps its own copy only for a limited time.
+    /// Starts sending a partition that this node no longer owns to one of its current owners. This node keeps its copy
+    /// until enough owners have the partition, and for a limited time after that.
     fn hand_over(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let Some(one) = self.moves.outs.get(&partition) else { return };
         let first_job = self.jobs.oldest();
@@ -520,9 +520,9 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // `node` has received the records of all keyspaces with a replication factor of at least `copies`.
-                    // Mark the handover to `node` as done for all these factors. `node` owns the partition in all those
-                    // keyspaces, because a higher factor only adds owners.
+                    // Handover progress is tracked per replication factor. `node` has received all keyspaces with a
+                    // factor of at least `copies`, so mark it as done for each factor from `copies` up. `node` owns the
+                    // partition at all those factors, because a higher factor only adds owners.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));

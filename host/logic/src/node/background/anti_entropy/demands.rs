@@ -1,4 +1,4 @@
-//! Queues on-demand comparisons: those that an operator requested, and retries of unfinished ones.
+//! Queues on-demand anti-entropy comparisons: those that an operator requested, and retries of unfinished ones.
 //!
 //! A comparison is retried after a transient failure, such as an owner that is busy or briefly in another epoch.
 

@@ -18,8 +18,8 @@ const KEYS_MAX: u64 = 512;
 /// permanently. A few repeats are normal: an owner that has just joined, or lost its disk, gets the same record from
 /// several owners.
 const TIMES_MIN: u32 = 5;
-/// This node forgets how often anti-entropy has received a record if the record does not arrive again within this many
-/// anti-entropy periods.
+/// The timeout, in anti-entropy periods, of a record's count of repeated repairs. The count detects records on which
+/// the owners never agree. It is dropped if the record does not arrive again within the timeout.
 const PERIODS: u64 = 4;
 
 /// A record that anti-entropy received from a peer, and how often it has arrived unchanged.

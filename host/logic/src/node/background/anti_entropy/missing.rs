@@ -1,7 +1,7 @@
 //! Prioritizes anti-entropy for partitions where an owner missed writes that no hint covers.
 //!
 //! Such a partition is compared before all others, until a comparison succeeds. This module also tracks plugin drift:
-//! pairs that can't be compared because the owners use different resolver plugins.
+//! this node can't compare a partition with a peer because the two nodes use different resolver plugins.
 
 use super::{End, IN_PROGRESS, Pair, Running};
 use crate::model::id::{NodeId, PartitionId};
@@ -11,8 +11,8 @@ use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The (partition, peer) pairs in which one owner missed writes, each with the time of its next anti-entropy
-/// comparison.
+/// The time of the next anti-entropy comparison for each (partition, peer) pair in which this node or the peer missed
+/// writes.
 ///
 /// One node that is down may cause thousands of pairs, and the event loop looks up the earliest time in every
 /// iteration. So `due` keeps each peer's partitions sorted by time.
@@ -63,8 +63,8 @@ impl Node {
             self.anti_entropy.pairs.keys().for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }
         for (owner, partition, _) in places {
-            // If this node itself missed the write, compare with all other owners: any of them may have stored the
-            // write.
+            // `owner` missed a write to `partition`, so schedule anti-entropy with it. If `owner` is this node,
+            // schedule anti-entropy with all other owners: any of them may have stored the write.
             let is_there = |pair: &&Pair| pair.0 == partition && (pair.1 == owner || owner == self.me);
             self.anti_entropy.pairs.keys().filter(is_there).for_each(|pair| self.anti_entropy.missing.set(*pair, now));
         }

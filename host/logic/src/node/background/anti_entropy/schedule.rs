@@ -12,9 +12,10 @@ enum Task {
     SendRequest(Tag),
     /// Abort an anti-entropy comparison that has timed out.
     GiveUp(Tag),
-    /// Compare a partition with another owner because one of the two missed writes.
+    /// The task of running anti-entropy on a partition with a peer, after this node or the peer missed writes.
     CompareMissing(Pair),
-    /// Start the anti-entropy comparison at this index of the on-demand queue.
+    /// The task of starting an anti-entropy comparison that was explicitly requested or needs a retry. The number is
+    /// its index in the queue of such comparisons.
     CompareDemanded(usize),
     /// Start the periodic comparison of a partition with another owner.
     ComparePeriodic { due: MonoUs, pair: Pair },

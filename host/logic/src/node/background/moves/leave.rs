@@ -93,9 +93,9 @@ impl Moves {
 }
 
 impl Node {
-    /// Returns the next step in handing over a partition. Keyspaces are handed over in groups of equal replication
-    /// factor, lowest factor first. The result holds the factor of the first unfinished group, and the owners that
-    /// still lack this node's records of that group.
+    /// Returns the owners that still need this node's records of a partition that it hands over, with the replication
+    /// factor of the keyspaces to send. Keyspaces with different factors have different sets of owners. So they are
+    /// sent one factor at a time, lowest first.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -117,8 +117,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Starts a check of the free disk space if one is due. The check runs only while handed-over partitions are still
-    /// on disk.
+    /// Starts a check of the free disk space if one is due. The check runs only while this node keeps copies of
+    /// partitions that it has sent to new owners. If space is low, the node deletes those copies early.
     pub(super) fn moves_check_space(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.moves.kept.outs.is_empty() && self.moves.kept.check_at <= now {
@@ -174,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Whether this node is leaving or has left, and owns no partition.
+    /// Whether both hold: this node is leaving the cluster or has left it, and the node owns no partition.
     pub(super) fn is_departing(&self) -> bool {
         let member = self.state.members.get(&self.me);
         member.is_none_or(|member| member.state == MemberState::Leaving) && self.moves.owned.is_empty()
@@ -192,26 +192,29 @@ impl Node {
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // Deleting the partition also removed its GC watermark from disk. Run a tombstone purge, which stores the
-            // watermark again. Anti-entropy needs the watermark if this node has already regained the partition.
+            // Deleting the partition also removed its stored GC watermark, which says up to where tombstones are
+            // purged. Anti-entropy needs the watermark if this node has become an owner again meanwhile. Trigger
+            // tombstone purging, which writes the watermark back as a side effect.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // Restart the search for partitions to hand over. A running search may still report the partition that was
-            // just deleted. Also, during the deletion this node may have stopped being an owner in further keyspaces.
+            // This node has just deleted a partition's records. Restart the search of the disk for records to hand
+            // over, because a running search may still report them. Also, if the deletion covered only some keyspaces,
+            // this node may have lost the partition in other keyspaces meanwhile.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // Schedule another search for partitions to hand over. The search reads the anti-entropy digests instead of
-            // the records. So the last search may have missed a partition whose digests were wrong.
+            // This node has no partition left to hand over, so search its disk again to confirm that. The search reads
+            // anti-entropy digests, not records, so a wrong digest may have hidden a partition from the last search.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);
     }
 
-    /// Takes the list of (partition, replication factor) pairs found on disk, and schedules a handover for each pair
-    /// that this node does not own.
+    /// Schedules a handover for the records on disk that this node does not own. Each element of `held` names a
+    /// partition and the replication factor N of a keyspace with records in it. This node owns those records if it is
+    /// among the partition's first N owners.
     pub(crate) fn surveyed(&mut self, now: MonoUs, held: Vec<(PartitionId, u8)>) {
         let barrier = self.serial.last_job();
         let Moves { owned, outs, kept, .. } = &mut self.moves;
