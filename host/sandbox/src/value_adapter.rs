@@ -28,7 +28,8 @@ const INTERFACE: Interface = Interface("my-key-store:storage-adapter/values@0.1.
 const FORM_CHARS_MAX: usize = 128;
 /// The maximum number of random bytes that a storage adapter may request for each value.
 const RANDOM_BYTES_MAX: u32 = 64;
-/// The size limit for an adapter's settings, in bytes. The host passes the settings to the plugin in each call.
+/// The size limit for the settings of a plugin that encodes stored values, in bytes. The host passes the settings to
+/// the plugin in each call.
 const SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of bytes that a storage adapter may add to a value when encoding it.
 const OVERHEAD_BYTES_MAX: usize = 1_024;
@@ -39,7 +40,8 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// and all reader threads.
 const WARM_MAX: usize = 8;
 
-/// The parts of the sandbox that are needed to open an adapter.
+/// The WebAssembly runtime, loader and deadlines needed to start storage adapters. A storage adapter is a plugin that
+/// selects the storage engine or encodes stored values.
 #[derive(Clone, Copy)]
 pub(crate) struct Adapters<'a> {
     pub(crate) engine: &'a SharedEngine,
@@ -54,7 +56,7 @@ pub(crate) struct Adapters<'a> {
 pub struct ValueAdapterCounters {
     /// The number of plugin calls that encode or decode values.
     pub calls: u64,
-    /// The number of values that the adapter encoded for storage.
+    /// The number of values that this storage adapter (a plugin such as compression or encryption) has encoded.
     pub packed: u64,
     /// The number of stored values that the adapter was asked to decode.
     pub unpacked: u64,
@@ -70,8 +72,8 @@ pub struct ValueAdapterCounters {
 pub struct ValueAdapter {
     name: String,
     form: String,
-    /// Opaque settings that the adapter plugin returned when it was started. They may contain an encryption key, and
-    /// are never logged.
+    /// Opaque state that the plugin returned at startup. The host passes it back with each call to encode or decode
+    /// values. It may contain an encryption key, and is never logged.
     settings: Vec<u8>,
     random_bytes: usize,
     sees_keys: bool,
@@ -101,7 +103,7 @@ impl fmt::Debug for ValueAdapter {
     }
 }
 
-/// Starts a value adapter with the operator's options and secrets.
+/// Starts a plugin that encodes stored values (by compression, for example) with the operator's options and secrets.
 pub(crate) fn start(
     adapters: Adapters<'_>,
     info: &AdapterInfo,
@@ -213,7 +215,8 @@ impl ValueAdapter {
         Ok(answer)
     }
 
-    /// Encodes `rows` with the adapter, and returns the memory size of the plugin instance afterwards, in bytes.
+    /// Calls the plugin to encode the values in `rows`. Returns the size of the plugin's memory after the call, in
+    /// bytes.
     pub(crate) fn memory_bytes(&self, rows: &Rows) -> Result<usize, AdaptError> {
         let random = vec![0; self.random_bytes * rows.len()];
         let batch = self.batch(rows, &random);

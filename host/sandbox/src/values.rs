@@ -26,7 +26,7 @@ impl Values {
     }
 }
 
-/// The values of one conflict, and the number of bytes that the resolver plugin may still read.
+/// The conflicting values of one key, and the remaining budget in bytes for the resolver plugin's reads of them.
 pub(crate) struct Siblings {
     pub(crate) values: Values,
     bytes_left: u64,

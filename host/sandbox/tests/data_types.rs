@@ -192,7 +192,7 @@ fn oversized_states_operations_and_lists_are_rejected() {
         by_hand.query(&big, b"").map(drop),
         by_hand.query(b"", &long).map(drop),
         by_hand.validate(&big),
-        // The input is small, but the plugin's output is too large.
+        // In this last case the input is within the size limits, but the plugin returns an oversized result.
         by_hand.merge(&[b"a"]).map(drop),
     ];
     for error in beyond {
@@ -207,8 +207,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // An encoded or-set starts with its causal context. Item `n` has the dot (`node`, `n`), so the context is one range
-    // of counters: `items`.
+    // An encoded or-set starts with its causal context. Each number `n` in the range `items` becomes an element with
+    // the dot (`node`, `n`). So the context is a single range of counters, equal to `items`.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -219,8 +219,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // The sandbox never suspends a built-in plugin. So install the or-set as an uploaded plugin, to test that a large
-    // value does not get it suspended.
+    // A circuit breaker disables slow or failing plugins, but built-in plugins are exempt. So install the built-in
+    // or-set as an uploaded plugin, to test that a large value does not trip the breaker.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))

@@ -64,7 +64,8 @@ fn resolve(version: &str, body: &str) -> String {
     )
 }
 
-/// WebAssembly code for a resolver that returns fixed results: one `u32` per conflict, stored from address 32768.
+/// The body of a WebAssembly function that resolves a batch of conflicts. It returns the array at address 32768, with
+/// one `u32` per conflict. The default, 0, means "keep the first version".
 pub(crate) const ANSWERS: &str = "
     (i32.store (i32.const 64) (i32.const 32768))
     (i32.store (i32.const 68) (local.get $conflicts))
@@ -124,8 +125,8 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
 /// host function `$create` to create a file.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
-    // The plugin's functions return a pointer to their result. Address 256 holds only zeroes, which every result type
-    // reads as success with no data.
+    // The functions of this stub plugin return a pointer to their result. Those that only need to succeed return 256:
+    // the memory there is all zeroes, which every result type reads as success with no data.
     let engine = "my-key-store:storage-engine/engine@0.1.0";
     let batch = "(param i32)".repeat(12);
     let functions = format!(
@@ -147,10 +148,10 @@ pub(crate) fn storage_adapter(contract: &str, version: &str) -> Vec<u8> {
     component(contract, "storage-adapter", "", &plan(version, 0, 5))
 }
 
-/// Returns WebAssembly code for a storage adapter whose `open` always returns the same engine name and settings, stored
-/// at address 256. The name is "fjall", cut to `engine_bytes` bytes.
+/// Returns WebAssembly code for a test plugin that tells the host which storage engine to use. Its `open` function
+/// always returns the same engine name and settings. The name is "fjall", cut to `engine_bytes` bytes.
 fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
-    // The returned engine settings are: two worker threads, a cache size of 0, and a memtable size of 0.
+    // This test plugin asks the host for an engine with two worker threads, a cache size of 0 and a memtable size of 0.
     format!(
         r#"(data (i32.const 256) "\00\00\00\00\00\00\00\00\00\02\00\00\{engine_bytes:02x}\00\00\00\{sees:02x}")
         (data (i32.const 308) "\02")
@@ -166,8 +167,9 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The adapter's `start` function returns a fixed result at address 600. That result means success, with empty
-    // settings and no request for random bytes. It points to the name of the adapter's storage format at address 640.
+    // The `start` function of this handwritten test plugin returns a constant, stored at address 600 of its memory. The
+    // constant means: success, no state to keep, and no random bytes needed to encode a value. It points to the name of
+    // the plugin's value format, at address 640.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -22,7 +22,7 @@ fn hash_of(name: &str) -> ResolverHash {
     builtin.into_iter().find(|(builtin, _)| *builtin == name).expect("a built-in resolver").1
 }
 
-/// The timestamp, size, tombstone flag and digest of a version.
+/// The metadata of a version: timestamp, value size, tombstone flag and hash of the value.
 type Facts = (u64, u32, bool, u64);
 /// The concurrent versions of a key, indexed by dot: the node's id, its restart number, and its write counter.
 type Siblings = BTreeMap<(u64, u64, u64), Facts>;
@@ -36,8 +36,8 @@ fn siblings() -> impl Strategy<Value = Siblings> {
     proptest::collection::btree_map((0..4u64, 1..3u64, 1..4u64), facts(), 1..6)
 }
 
-/// Converts conflicts to the input of a resolver plugin, which has one list per field. Also returns one list per
-/// conflict, with the timestamp and the dot of each version.
+/// Converts conflicts to the columnar input of a resolver plugin, with one row per version. Also returns the timestamp
+/// and the dot of each version, grouped by conflict.
 fn build(batch: &[Siblings]) -> (Columns, Vec<Vec<(Timestamp, Dot)>>) {
     let mut columns = Columns::default();
     let mut rows = Vec::new();

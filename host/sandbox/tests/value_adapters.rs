@@ -1,4 +1,5 @@
-//! Tests of value adapters: the built-in adapters, and plugins that return invalid output.
+//! Tests of plugins that encode stored values, such as compression and encryption. Covers the built-in plugins, and
+//! plugins that return invalid output.
 
 use crate::handwritten::FJALL;
 use crate::modules::{STORAGE_ADAPTER, STORAGE_ADAPTER_0_1_0, storage_adapter, value_adapter};

@@ -158,7 +158,7 @@ fn cart_merge_merges_at_read_and_obeys_the_laws() {
     passed.unwrap_or_else(|broken| panic!("{broken}"));
 }
 
-/// Merges siblings with these values, as a node does for a read.
+/// Builds one sibling for each value in `all`, and has the resolver plugin merge the siblings, as on a read.
 fn merge(sandbox: &Sandbox, hash: ResolverHash, all: &[&str]) -> Result<Merged, ResolveError> {
     merge_of(sandbox, hash, "key", all)
 }

@@ -249,7 +249,8 @@ fn main() {
     for &engine in BUILT.iter().filter(|engine| **engine != Engine::Memory) {
         let mut sides = [Side::new(engine, false), Side::new(engine, true)];
         for round in 0..ROUNDS {
-            // Alternate between the stores with and without digests, so that neither always runs first.
+            // Swap the order in each round, so that neither benchmark variant (with or without anti-entropy digests) is
+            // always measured first.
             sides.reverse();
             for side in &mut sides {
                 side.round(1 + round as u64 * GROUPS_PER_ROUND * GROUP);

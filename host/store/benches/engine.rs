@@ -109,8 +109,8 @@ fn shadows(c: &mut Criterion) {
         group.throughput(Throughput::Elements(1));
         for (name, second) in [("alone", None), ("with", Some(second))] {
             let directory = tempfile::tempdir().expect("a temporary directory");
-            // The second engine, which mirrors all writes, can't keep up with back-to-back writes. So its queue is
-            // unbounded here.
+            // The store copies each write to a second (shadow) engine through a queue. That engine can't keep up with
+            // this benchmark's back-to-back writes, so remove the queue's size limit.
             let shadow = second.map(|engine| ShadowOptions {
                 engine: Options { engine, ..Options::default() },
                 queue_bytes_max: u64::MAX,

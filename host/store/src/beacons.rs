@@ -23,8 +23,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// last synced beacon is not detected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// Size in bytes of the file that detects lost writes. The file holds the number of the last synced marker record, and
-/// a hash of that number. It is small enough for the disk to write it atomically.
+/// Size in bytes of the file `floor`, which records how far the store was synced. The file holds a sequence number and
+/// its hash. It is small enough for the disk to write it atomically.
 const FILE_BYTES: usize = 16;
 
 /// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
@@ -41,8 +41,8 @@ impl Beacons {
     /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
     pub(crate) const FILE: &str = "floor";
 
-    /// Reads from `path` the number of the last marker record that was synced. The startup check for lost writes
-    /// expects that record. Returns 0 if the file is missing or torn, which disables the check.
+    /// Opens the file at `path`, which holds a sequence number that tells how far the store was synced. At startup, a
+    /// table with a lower number has lost writes. A missing or torn file counts as 0, which disables that check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut stored = [0; FILE_BYTES];
@@ -75,8 +75,8 @@ impl Beacons {
         Ok(())
     }
 
-    /// Returns the number of the next marker record (beacon), and the changes that write it to every table. Call
-    /// [`Self::mark_written`] after applying the changes.
+    /// Returns the next beacon number, and the changes that write it to every table. A beacon is a counter record: a
+    /// table with an outdated one at startup has lost writes. Call [`Self::mark_written`] after applying the changes.
     pub(crate) fn next(&self) -> (u64, impl Iterator<Item = Change>) {
         let next = self.written.load(Ordering::Acquire) + 1;
         let value = Bytes::copy_from_slice(&next.to_le_bytes());
@@ -86,7 +86,7 @@ impl Beacons {
         (next, changes)
     }
 
-    /// Notes that the engine has written the marker record (beacon) with this number.
+    /// Records that the engine has written `number` to the beacons, the per-table counters that reveal lost writes.
     pub(crate) fn mark_written(&self, number: u64) {
         self.written.fetch_max(number, Ordering::AcqRel);
     }
@@ -103,8 +103,8 @@ impl Beacons {
         if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
             return;
         }
-        // If the number of the last synced marker record (beacon) can't be saved, log the error and continue. With an
-        // older number, the check at startup may miss lost writes, but it never raises a false alarm.
+        // If the file can't be updated, log the error and continue. The file then understates how much was synced. So
+        // the next startup may overlook lost writes, but it never raises a false alarm.
         if let Err(e) = self.file.write_all_at(&encode(number), 0) {
             tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
         }

@@ -26,7 +26,8 @@ use std::mem;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-/// Values are split into parts of at most this many bytes, because adapter plugins have little memory.
+/// Maximum size of one part of a value, in bytes. Larger values are split before compression or encryption, because the
+/// plugins that do this work have little memory.
 const PART_BYTES: usize = 1 << 20;
 
 /// Maximum total bytes of the values in one call to an adapter, measured before encoding.
@@ -46,7 +47,7 @@ const PARTS: u8 = 2;
 #[derive(Clone, Default)]
 pub(crate) struct Chain(Vec<Arc<dyn Adapt>>);
 
-/// A key and its value as the engine stores them, with the value encoded by the adapters.
+/// A key and its value as the engine stores them: the value is still encoded (compressed or encrypted, for example).
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
 impl Chain {
@@ -120,8 +121,8 @@ impl Chain {
         self.walk(table, end, visit, &mut |visit| from.scan_back(table, start, end, visit))
     }
 
-    /// Runs `scan` on the engine, decodes the values in groups through the adapters, and passes them to `visit`. Works
-    /// for ascending and descending scans.
+    /// Runs `scan` on the engine, decodes (decrypts, decompresses) the values in batches, and passes the entries to
+    /// `visit`. Works for ascending and descending scans.
     fn walk(
         &self,
         table: Table,
@@ -152,8 +153,8 @@ impl Chain {
         }
     }
 
-    /// Decodes a group of stored entries through the adapters, and passes them to `visit`. Returns `Break` if `visit`
-    /// has stopped the scan.
+    /// Decodes (decrypts, decompresses) a batch of stored entries, and passes them to `visit`. Returns `Break` if
+    /// `visit` has stopped the scan.
     fn visit_page(
         &self,
         table: Table,
@@ -199,8 +200,8 @@ impl Chain {
         let mut outcomes = vec![Unpacked::Whole; rows.len()];
         for adapter in self.0.iter().rev() {
             let found = adapter.unpack(rows).map_err(failed)?;
-            // Keep the first decoding failure of each value. Later adapters in the chain get garbage for that value, so
-            // their results mean nothing.
+            // Each decoding stage processes the whole batch, including values that an earlier stage failed on. Its
+            // results for those values mean nothing, so keep the first failure of each value.
             for (outcome, found) in outcomes.iter_mut().zip(found) {
                 *outcome = if *outcome == Unpacked::Whole { found } else { *outcome };
             }
@@ -213,7 +214,7 @@ fn failed(error: AdaptError) -> StoreError {
     StoreError::Io(error.to_string())
 }
 
-/// Whether the value of a key passes through the adapters.
+/// Returns whether the value of `key` is user data, which the storage adapters (such as encryption) must encode.
 fn covers(table: Table, key: &[u8]) -> bool {
     let is_users = match table {
         Table::Records | Table::Hints => true,
@@ -223,7 +224,8 @@ fn covers(table: Table, key: &[u8]) -> bool {
     is_users && key < KEYS_END
 }
 
-/// Whether a scan of `table` that stops at `end` may return values that the storage adapters must decode.
+/// Returns whether the keys of `table` below `end` may hold user data. Only user data is stored encoded (such as
+/// encrypted), so other scans can skip decoding.
 fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     match table {
         Table::Records | Table::Hints => true,
@@ -232,7 +234,8 @@ fn covers_some(table: Table, end: Option<&[u8]>) -> bool {
     }
 }
 
-/// Number of parts into which a value of length `bytes` is split for the adapters. An empty value has one part.
+/// Returns the number of parts that a value of length `bytes` is split into, to fit a plugin's memory. An empty value
+/// has one part.
 fn parts_of(bytes: usize) -> usize {
     bytes.div_ceil(PART_BYTES).max(1)
 }
@@ -245,12 +248,13 @@ fn split(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[derive(Default)]
 struct Calls {
     calls: Vec<Rows>,
-    /// Bytes of values in the adapter call that is being assembled, measured before encoding.
+    /// Total unencoded size of the values that are collected for the next plugin call, in bytes.
     bytes: usize,
 }
 
 impl Calls {
-    /// Queues all parts of one value for the adapters to process. `bytes` is the value's length before encoding.
+    /// Adds one value, split into `parts` that fit a plugin's memory, to the pending plugin calls that encode or decode
+    /// it. `bytes` is the value's length before encoding.
     fn add_parts<'a>(&mut self, table: Table, key: &[u8], parts: impl Iterator<Item = &'a [u8]>, bytes: usize) {
         let count = parts_of(bytes);
         for (i, part) in parts.enumerate() {
@@ -276,7 +280,8 @@ impl Calls {
     }
 }
 
-/// Joins the adapter-encoded `parts` of a value into the stored format. `bytes` is the value's length before encoding.
+/// Builds the stored form of a value from its `parts`, which were encoded separately to fit a plugin's memory. `bytes`
+/// is the value's length before encoding.
 fn join(bytes: usize, parts: &[&[u8]]) -> Bytes {
     const HEAD_BYTES: usize = 16;
     let all: usize = parts.iter().map(|part| part.len()).sum();
@@ -363,7 +368,7 @@ fn get_varint(at: &mut &[u8]) -> Option<usize> {
     None
 }
 
-/// A group of scanned entries that the adapters decode together.
+/// A batch of entries from a table scan, whose values are decoded (decrypted, decompressed) together.
 #[derive(Default)]
 struct Page {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
@@ -373,8 +378,7 @@ struct Page {
 }
 
 impl Page {
-    /// Adds a scanned entry to the batch that the adapters decode next. Returns whether the batch has room for more
-    /// entries.
+    /// Adds a scanned entry to this batch of entries to decode. Returns whether the batch has room for more entries.
     fn add(&mut self, key: &[u8], value: &[u8]) -> bool {
         self.bytes = self.bytes.saturating_add(value.len().max(unpacked_bytes(value).unwrap_or(0)));
         self.entries.push((key.to_vec(), value.to_vec()));
@@ -440,7 +444,7 @@ impl<S: Store> Store for Adapted<S> {
     }
 }
 
-/// A snapshot whose values pass through a chain of adapters.
+/// A snapshot of the storage engine that decodes (decrypts, decompresses) values as they are read.
 struct View<'a> {
     view: Box<dyn Read + Send + 'a>,
     chain: &'a Chain,

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Bytes that a scan for live data reads between two pauses of the rate limit.
+/// A compaction scans the live entries to estimate its output size. It applies its rate limit each time it has read
+/// this many bytes.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
 
 /// Upper estimate of the bytes that an SSTable stores for an entry besides its key and value.
@@ -51,7 +52,7 @@ impl Closing {
     }
 }
 
-/// What a compaction must do.
+/// The plan for one compaction: which tables to rewrite, and whether to replace the journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Plan {
     /// The tables to rewrite without their deleted data.

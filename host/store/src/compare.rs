@@ -18,7 +18,7 @@ pub struct Difference {
 /// How an entry differs between the primary store and its mirror on the shadow engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DifferenceKind {
-    /// Only the primary store has the key.
+    /// The key is in the store that serves reads, but is missing from its copy (the shadow).
     Missing,
     /// Only the shadow (mirror) store has the key.
     Extra,
@@ -27,7 +27,7 @@ pub enum DifferenceKind {
 }
 
 impl DifferenceKind {
-    /// Describes the kind of difference, for human-readable and JSON output.
+    /// Describes how an entry differs between a store and its copy (the shadow), for human-readable and JSON output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -101,7 +101,7 @@ pub(crate) fn page(from: &dyn Read, table: Table, start: &[u8], bytes_max: u64) 
     Ok(page)
 }
 
-/// Whether an error came from the primary store or from its mirror on the shadow engine.
+/// Identifies which of two compared stores failed: the one that serves reads, or its copy on a second engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Store,
@@ -116,7 +116,8 @@ pub(crate) struct Compared {
     pub(crate) differing: Vec<Difference>,
 }
 
-/// Compares about `bytes_max` bytes of the primary store and its shadow (mirror) at `cursor`, and advances the cursor.
+/// Compares about `bytes_max` bytes of `store` with `shadow`, its copy on a second storage engine. Starts at `cursor`,
+/// and advances it.
 ///
 /// # Errors
 /// If a read fails. The error names the store that failed.

@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 const MAINTAIN_EVERY: Duration = Duration::from_millis(100);
 const MAINTAIN_RETRY: Duration = Duration::from_secs(60);
 
-/// Bytes that the sandbox asks a plugin to process in one call of its maintenance function.
+/// Bytes of data that a storage engine plugin is asked to compact in one call of its `maintain` function.
 const MAINTAIN_BYTES: u64 = 1 << 20;
 
 /// A storage engine that runs as a plugin in the sandbox.
@@ -50,7 +50,8 @@ pub(crate) struct Component {
 struct Shared {
     plugin: Mutex<Box<dyn PluginEngine>>,
     files: Arc<Directory>,
-    /// The record count and the write backlog that the plugin last reported. `pressure` holds the bits of an `f64`.
+    /// The latest statistics from the storage engine plugin. `records` is its record count. `pressure` is its write
+    /// backlog, stored as the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
     /// True while a compaction is calling the plugin's maintenance function. The background thread that normally calls
@@ -93,10 +94,10 @@ impl Component {
         Ok(Self { name, directory: directory.to_owned(), shared, maintenance: Some(maintenance), failure })
     }
 
-    /// Runs the plugin's maintenance as if the disk were nearly full, which makes a plugin free all the space it can.
+    /// Makes the storage engine plugin compact as if the disk were nearly full, so that it frees all the space it can.
     fn maintain_urgently(&self, compaction: &Compaction) -> Result<(), StoreError> {
-        // While clients keep overwriting keys, the plugin always has more to compact. So bound the loop: allow enough
-        // calls for two passes over all of the plugin's files.
+        // While clients keep overwriting keys, a storage engine plugin never runs out of data to compact. So limit the
+        // number of compaction steps to what two passes over all of its files need.
         let files = fs::read_dir(&self.directory).map_or(0, Iterator::count) as u64;
         for _ in 0..2 * (self.disk_bytes() / MAINTAIN_BYTES + files + 1) {
             let is_exhausted = compaction.space.level() == FreeSpace::Exhausted;
@@ -106,7 +107,8 @@ impl Component {
                 return if is_exhausted { Err(full) } else { Ok(()) };
             }
             compaction.advance(MAINTAIN_BYTES);
-            // A maintenance call blocks reads and writes, so pause for as long as the call took.
+            // The plugin serves no reads or writes during a compaction step. To give them a turn, pause the compaction
+            // for as long as the step took.
             compaction.pause(began.elapsed())?;
             if self.pressure() <= 0.0 {
                 compaction.throttle(MAINTAIN_BYTES)?;
@@ -204,7 +206,8 @@ impl Read for View<'_> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
         let (number, mut start) = (self.number.clone()?, start.to_vec());
         loop {
-            // The plugin is locked only while entries are fetched, so the scan's callback does not block other calls.
+            // Lock the storage engine plugin only to fetch a page of entries, so that a slow `visit` does not block
+            // other reads and writes.
             let Page { rows, is_last } = lock(&self.shared.plugin).page(number, table, &start, end)?;
             for (key, value) in rows.names().zip(rows.iter()) {
                 if visit(key, value).is_break() {

@@ -6,10 +6,10 @@
 //! ├── building/   a store that is being created or deleted; removed at the next start
 //! ├── replaced/   the previous store after a migration, until the new store has opened: see `swap`
 //! ├── live/       the current store; renamed from `building` after all its files are synced
-//! │   ├── marker      format, engine and adapters
-//! │   ├── floor       number of the last synced beacon: see `beacons`
+//! │   ├── marker      format, engine and adapters (plugins that encode values)
+//! │   ├── floor       how far the store was synced, to detect lost writes: see `beacons`
 //! │   └── engine/     the engine's own files
-//! └── shadow/     the store of the shadow engine, with the same layout: see `shadow`
+//! └── shadow/     a copy of the store on a second engine, with the same layout: see `shadow`
 //! ```
 
 use crate::beacons::Beacons;
@@ -202,7 +202,7 @@ impl Marker {
             (Some(engine), Some(memtable_bytes))
                 if found == FORMAT_COMPONENT || ((found == FORMAT_ADAPTED) != forms.is_empty() && found > 0) =>
             {
-                // The in-memory engine never writes files, so a directory that claims to be its store is invalid.
+                // Reject a marker file that names the in-memory engine, because that engine never writes files.
                 let known = match engine.strip_prefix(COMPONENT).filter(|_| found == FORMAT_COMPONENT) {
                     Some(name) => Engine::component(name).ok(),
                     None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),

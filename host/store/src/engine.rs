@@ -13,11 +13,12 @@ pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Longest value, bytes.
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
 
-/// Exclusive upper bound of callers' keys. The store reserves higher keys for its markers that detect lost writes.
+/// Exclusive upper bound of the keys that users of the store may write. Higher keys are reserved for the store's
+/// internal records.
 pub const KEYS_END: &[u8] = &[0xff; 16];
 
-/// A fixed overhead in bytes that is added to the size of each put or delete. Without it, a flood of deletes would
-/// hardly be throttled.
+/// Bytes added to the size of each put or delete when writes are rate-limited by size. Without this overhead, a flood
+/// of deletes would hardly be throttled.
 const CHANGE_BYTES: usize = 64;
 
 /// A bulk copy pauses while the write backlog ([`Engine::pressure`]) of the target engine is above this value.

@@ -33,23 +33,23 @@ pub enum OpenError {
         directory.display())]
     WrongEngine {
         directory: PathBuf,
-        /// The storage engine and adapters that wrote the existing data.
+        /// The storage engine and the value encodings (such as compression) of the existing data.
         found: Stack,
-        /// The storage engine and adapters that the configuration asks for.
+        /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
     },
-    /// The directory was written through an adapter whose format no configured adapter can read.
+    /// The stored values are encoded (encrypted, for example) in a format that no configured plugin can decode.
     #[error("{} has data of {found}, and nothing that reads `{form}` is configured, so they can't be copied to \
         {asked}. Name the old adapter and its secrets in storage.previous_adapters, and start again; or set \
         storage.adapter back",
         directory.display())]
     NoReader {
         directory: PathBuf,
-        /// The storage engine and adapters that wrote the existing data.
+        /// The storage engine and the value encodings (such as compression) of the existing data.
         found: Stack,
-        /// The storage engine and adapters that the configuration asks for.
+        /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
-        /// The value format that no configured adapter reads.
+        /// The name of the stored values' encoding, for which no decoding plugin is configured.
         form: String,
     },
     /// The disk has too little free space to copy the store to another engine.
@@ -58,9 +58,9 @@ pub enum OpenError {
         directory.display())]
     NoSpaceToSwap {
         directory: PathBuf,
-        /// The storage engine and adapters that wrote the existing data.
+        /// The storage engine and the value encodings (such as compression) of the existing data.
         found: Stack,
-        /// The storage engine and adapters that the configuration asks for.
+        /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
         /// Size of the existing store on disk, bytes.
         needed: u64,
@@ -74,9 +74,9 @@ pub enum OpenError {
         directory.display())]
     SwapStopped {
         directory: PathBuf,
-        /// The storage engine and adapters that wrote the existing data.
+        /// The storage engine and the value encodings (such as compression) of the existing data.
         found: Stack,
-        /// The storage engine and adapters that the configuration asks for.
+        /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
     },
     /// The directory was written by a newer release.

@@ -15,7 +15,7 @@ const LOCK_POLL: Duration = Duration::from_millis(20);
 /// The unit in which the operating system reports the allocated size of a file, bytes.
 const BLOCK_BYTES: u64 = 512;
 
-/// A measurement of a directory's size stays cached for this many times as long as it took.
+/// The lifetime of a cached directory size, as a multiple of the time that measuring the size took.
 const REUSE_FACTOR: u32 = 100;
 
 /// Makes the entries of `directory` durable with an fsync.
@@ -70,7 +70,8 @@ pub(crate) fn allocated_bytes(path: &Path) -> u64 {
     metadata.blocks() * BLOCK_BYTES + entries.map(|entry| allocated_bytes(&entry.path())).sum::<u64>()
 }
 
-/// The cached disk usage of a directory. Measuring takes at most 1 % of the time, however many files there are.
+/// The cached disk usage of a directory. A measurement is reused for 100 times its own duration. So refreshing the
+/// cache takes at most 1 % of wall-clock time, however many files there are.
 #[derive(Debug)]
 pub(crate) struct DirectorySize {
     directory: PathBuf,
@@ -90,8 +91,8 @@ impl DirectorySize {
         Self { directory: directory.canonicalize().unwrap_or_else(|_| directory.to_owned()), last: Mutex::new(None) }
     }
 
-    /// Returns the directory's disk usage in bytes. Reuses a recent measurement, unless the caller passes a different
-    /// `generation` than last time.
+    /// Returns the directory's disk usage in bytes, from the cache if it is recent. A changed `generation` forces a new
+    /// measurement. The store passes its number of compactions, so that freed space shows at once.
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
         let (mut last, began) = (lock(&self.last), Instant::now());
         if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {

@@ -361,11 +361,12 @@ impl Engine for Fjall {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        // Every commit has already passed its journal entry to the operating system, so only the fsync is left.
+        // To make earlier commits durable, an fsync of fjall's journal is enough. Each commit has already written its
+        // journal entry to the operating system.
         self.journal_sync.sync()?;
-        // `persist` has nothing left to write here. It is called because it returns an error if one of fjall's worker
-        // threads has failed. A worker may have failed to sync another journal file than the one synced above. A
-        // failure that the worker has not recorded yet is missed.
+        // Call `persist` only to learn whether one of fjall's worker threads has failed; it has nothing left to write.
+        // A worker's fsync of a different journal file may have failed. Known limit: this misses a failure that the
+        // worker has not recorded yet.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

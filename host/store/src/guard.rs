@@ -234,8 +234,8 @@ impl Guard {
         }
     }
 
-    /// Returns when an fsync has covered the first `batches` batches. The fsync of a concurrent writer counts too
-    /// (group commit).
+    /// Blocks until the first `batches` write batches are durable. The fsync of a concurrent writer counts too (group
+    /// commit).
     fn sync(&self, batches: u64) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let mut synced = lock(&self.synced);
@@ -252,8 +252,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Writes a final beacon (a marker record that detects lost writes), and syncs the store. Does nothing if no batch
-    /// was written since the store was opened.
+    /// Syncs the store at shutdown. First advances the counter in each table (the beacon) that the next startup checks
+    /// to detect lost writes. Does nothing if no batch was written since the store was opened.
     fn close(&self) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let batches = self.written.load(Ordering::Acquire);

@@ -64,10 +64,11 @@ pub fn open_with_progress(
     Ok(adapted(Guard::new(engine.into(), Some(disk), shadow_setup), asked.chain()))
 }
 
-/// Migrates the store to the configured engine and adapters, and closes it. Returns `None` if no migration is needed.
+/// Migrates the store to the configured engine and value encodings (such as compression), and closes it. Returns a
+/// summary of the migration, or `None` if no migration is needed.
 ///
 /// # Errors
-/// If the directory is locked, corrupt or unreadable, an engine or adapter is not available, or the migration fails.
+/// If the directory is locked, corrupt or unreadable, an engine or plugin is not available, or the migration fails.
 pub fn migrate(
     options: &Options,
     adapters: &Adapters,

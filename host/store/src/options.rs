@@ -115,7 +115,7 @@ impl fmt::Debug for Components {
 pub struct Options {
     /// The store's directory, created if it is missing. Ignored by [`Engine::Memory`].
     pub directory: PathBuf,
-    /// A store that another engine wrote is migrated to this engine when it is opened.
+    /// The storage engine to use. If a different engine wrote the existing data, opening the store migrates the data.
     pub engine: Engine,
     /// Size of the block cache, which all tables share.
     pub cache_bytes: u64,
@@ -152,18 +152,19 @@ pub struct Options {
     /// A second (shadow) engine, which mirrors every write and is compared with the primary engine. With `None`, the
     /// files of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
     pub shadow: Option<Box<ShadowOptions>>,
-    /// The available plugin engines. A plugin has its own options, and ignores the cache and memtable sizes in
-    /// [`Options`].
+    /// The storage engines that are available as plugins. These engines have their own options, so the cache and
+    /// memtable sizes in [`Options`] do not apply to them.
     pub components: Components,
 }
 
 /// Options of a shadow engine, which receives every batch and is compared with the primary engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowOptions {
-    /// Options of the engine that mirrors the primary store. [`Engine::Memory`] fails, because it persists nothing.
+    /// Options of the second engine, which keeps a copy of the store. [`Engine::Memory`] is not supported, because it
+    /// persists nothing.
     ///
-    /// `directory`, `reserve_bytes` and `shadow` are ignored. The mirror is stored inside the primary store's
-    /// directory, and keeps twice the primary's `reserve_bytes` free.
+    /// The fields `directory`, `reserve_bytes` and `shadow` of these options are ignored. The copy lives inside the
+    /// main store's directory. It leaves twice as much disk space free as the main store does.
     pub engine: Options,
     /// Maximum bytes of writes queued for the shadow (mirror) engine. If the queue overflows, the shadow engine stops.
     /// An empty queue accepts a batch of any size.

@@ -23,16 +23,16 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval at which the amount of deleted data is checked while disk space is low.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
-/// The pause before a failed compaction is retried. The retry comes sooner if the disk is full, or if much more data
-/// has been deleted.
+/// The pause before a failed compaction is retried. A full disk shortens the pause, because space is then urgent. The
+/// pause also ends if the amount of deleted data has grown by a quarter (at least 1 MiB) since the failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A table is compacted when a quarter of it is deleted data. So freeing one byte rewrites at most three live bytes.
 const SHARE: u64 = 4;
 /// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
 const SHARE_LOW: u64 = 16;
-/// On a full disk, even tables with very little deleted data are compacted. The pause before such a compaction is this
-/// many times the duration of the previous compaction.
+/// The pause between compactions on a full disk, as a multiple of the previous compaction's duration. It applies to
+/// compactions that free very little, which only run when the disk is full.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
 /// Minimum bytes of deleted data that justify a compaction.
@@ -44,15 +44,15 @@ const TOMBSTONES_MIN: u64 = 1_000;
 /// If no compaction is due for this long, the store assumes that a burst of deletes is over. It then makes the engine
 /// start a new journal, because the old one may still hold deleted data.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-/// The minimum size of a journal that is replaced automatically to free its space. Replacing a smaller one is not worth
-/// the cost: fjall must first fill the journal to 64 MB.
+/// The minimum size of a journal (write-ahead log) that is discarded automatically to free its space. A smaller one is
+/// not worth the cost: fjall only starts a new journal at 64 MB, so the old one must be padded to that size.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
 pub(crate) struct Reclaimer {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
-    /// `None` for an engine without files.
+    /// The compaction thread. `None` for an engine without files, which needs no compaction.
     thread: Option<JoinHandle<()>>,
 }
 
@@ -129,7 +129,7 @@ impl Drop for Reclaimer {
     }
 }
 
-/// The deleted data in an engine at one moment.
+/// Statistics on how much deleted data in a storage engine awaits compaction.
 struct Garbage {
     tables: [(Table, Usage); Table::ALL.len()],
     reported_bytes: u64,
@@ -165,7 +165,7 @@ impl Garbage {
 #[derive(Default)]
 struct Previous {
     took: Duration,
-    /// The bytes of deleted data when this compaction started. `None` unless the compaction failed.
+    /// If the last compaction failed, the bytes of deleted data at its start. `None` otherwise.
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
@@ -226,8 +226,9 @@ impl Worker {
         garbage
     }
 
-    /// Creates the next compaction and records it as running. If a compaction was requested, it covers all tables.
-    /// Otherwise it follows the plan `due`, if there is one.
+    /// Creates the next compaction and records it as running. A manually requested compaction takes priority, and
+    /// covers the whole store. Otherwise uses `due`, the plan for an automatic compaction. Returns `None` if there is
+    /// neither.
     fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
         let mut state = lock(&self.shared.state);
         let plan = match std::mem::take(&mut state.is_requested) {

@@ -1,14 +1,14 @@
 //! Mirrors all writes to a second (shadow) engine and compares the two, so operators can try an engine under real load.
 //!
-//! Writes are mirrored after the adapters have encoded them, so both engines get identical bytes. The shadow serves no
+//! Writes are mirrored after compression or encryption, so both engines get identical bytes. The shadow serves no
 //! reads. Writers never wait for it, so a slow shadow does not slow down the node. Each write batch goes into a bounded
 //! queue, and the shadow's thread (`follow`) applies it. If the queue overflows or an error occurs, the shadow has
 //! missed a batch and stops. At the next start, a new shadow is filled from the primary.
 //!
-//! A clean shutdown syncs the shadow, and then writes a file called the *mark*. The mark holds the number of the
-//! primary's last marker record (beacon). It tells the next start that both engines have the same data, and is deleted
-//! before the first write. A killed process leaves no mark and loses its queued batches. The shadow is then filled
-//! again, so that the lost batches do not look like a bug in the engine.
+//! A clean shutdown syncs the shadow, and then writes a file called the *mark*. The mark holds a sequence number that
+//! identifies the primary's final state (see `beacons`). It tells the next start that both engines have the same data,
+//! and is deleted before the first write. A killed process leaves no mark and loses its queued batches. The shadow is
+//! then filled again, so that the lost batches do not look like a bug in the engine.
 
 mod follow;
 
@@ -170,9 +170,9 @@ impl Shadow {
         }
     }
 
-    /// Lets the shadow (mirror) engine apply its queued writes, and joins its thread. `beacon` is the number of the
-    /// primary's last marker record, or `None` if the primary did not close cleanly. If the shadow is in sync, it saves
-    /// that number, so that the next start can reuse the shadow's data.
+    /// Applies the queued writes to the store's copy, and joins the copying thread. `beacon` is a sequence number that
+    /// identifies the store's final state, or `None` after an unclean close. A complete copy saves that number, which
+    /// tells the next start that the copy is current and can be reused.
     pub(crate) fn close(self, beacon: Option<u64>) {
         lock(&self.shared.queue).closing = Some(Closing { beacon, until: Instant::now() + DRAIN_MAX });
         self.shared.more.notify_one();
@@ -211,13 +211,13 @@ struct Queue {
     closing: Option<Closing>,
 }
 
-/// The request to shut the shadow (mirror) engine down, after the primary store has closed.
+/// The parameters for shutting down the shadow engine, which keeps a copy of the store. Set once the store has closed.
 #[derive(Clone, Copy)]
 struct Closing {
-    /// The number of the primary store's last beacon (a marker record that detects lost writes). `None` unless the
-    /// primary closed cleanly.
+    /// The sequence number that identifies the store's final state (see `beacons`). `None` unless the store closed
+    /// cleanly.
     beacon: Option<u64>,
-    /// The deadline for the shadow engine to apply its queued writes.
+    /// The deadline for applying the remaining queued writes to the store's copy.
     until: Instant,
 }
 
@@ -227,8 +227,8 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     is_active: AtomicBool,
-    /// The bytes that the caller has reported as deleted, and that the shadow (mirror) engine has not been told about
-    /// yet.
+    /// Number of bytes of newly deleted data, as reported through `note_garbage`. The count waits here until it is
+    /// passed on to the compaction of the store's copy.
     garbage_bytes: AtomicU64,
     is_compaction_requested: AtomicBool,
     stats: Mutex<ShadowStats>,
@@ -239,7 +239,7 @@ enum Next {
     Apply(Batch, u64),
     /// No writes are queued, and it is time to backfill or compare the next key range.
     Due,
-    /// The primary store is closed, and no writes are left to mirror.
+    /// Tells the thread to close the store's copy and exit: the store has closed, and the copy has all its writes.
     Close(Option<u64>),
     Ended,
 }
@@ -339,7 +339,8 @@ impl Shared {
         stats.compared += compared.entries;
         stats.differing += compared.differing.len() as u64;
         for sample in compared.differing.iter().map(ToString::to_string) {
-            // The two engines are compared in an endless cycle, so skip differences that are already listed.
+            // The store and its copy are compared over and over, so skip differences that are already in
+            // `stats.samples`.
             if stats.samples.len() < SAMPLES_MAX && !stats.samples.contains(&sample) {
                 stats.samples.push(sample);
             }

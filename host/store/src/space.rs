@@ -82,10 +82,9 @@ impl SpaceMonitor {
 
     /// Returns the bytes that a compaction may write before it deletes its input.
     ///
-    /// The reserve is the disk space that client writes must leave free. A compaction may use the larger of these
-    /// amounts:
-    /// - Half of the free space that exceeds the reserve.
-    /// - The free space within the reserve, except for the last quarter of the reserve.
+    /// With `reserve` as the disk space that client writes must leave free, the result is the larger of:
+    /// - `(free - reserve) / 2`: half of the space beyond the reserve.
+    /// - `min(free, reserve) - reserve / 4`: the reserve itself, leaving a quarter of it free.
     ///
     /// # Errors
     /// [`StoreError::Io`] if the free space can't be read.
@@ -108,8 +107,9 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes may use up half of the reserved disk space before a compaction frees any, and that compaction
-            // must still run. So report `Exhausted` only when less than an eighth of the reserved space is free.
+            // Deletes may use half of the reserved disk space, and a compaction then needs more of it to free their
+            // data. `Exhausted` would stop that compaction. So its threshold is well below half: an eighth of the
+            // reserve.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

@@ -14,7 +14,7 @@ pub(crate) const FORMAT: u32 = 1;
 /// version, because it would misread the encoded values.
 pub(crate) const FORMAT_ADAPTED: u32 = 2;
 
-/// Format version of a store whose engine is a plugin, with or without adapters.
+/// Format version of a store whose storage engine is a plugin, whether or not its values are compressed or encrypted.
 pub(crate) const FORMAT_COMPONENT: u32 = 3;
 
 /// The storage adapters that transform values on their way to and from the engine.

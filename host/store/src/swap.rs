@@ -1,5 +1,5 @@
-//! Migrates a store to another engine or adapter chain: copies all tables, verifies the copy, and swaps the
-//! directories.
+//! Migrates a store to another engine or value encoding (such as encryption): copies all tables, verifies the copy, and
+//! swaps the directories.
 //!
 //! All tables are copied, because other replicas can't restore everything. The node's identity, its Raft votes and its
 //! hints exist only in this store.
@@ -9,9 +9,9 @@
 //!
 //! ```text
 //! live = old                       copy again, if the configuration still asks for a migration
-//! live = old, building = new       delete the copy, which may be incomplete, and continue as above
+//! live = old, building = new       delete the copy, which may be incomplete; copy again if still configured
 //! replaced = old, building = new   both are complete: the store that matches the configuration becomes `live`
-//! replaced = old, live = new       as above, since the new store has had no writes yet
+//! replaced = old, live = new       both have the same data: the one that matches the configuration becomes `live`
 //! live = new, building = old       delete the old store, since the new store has opened successfully
 //! live = new                       nothing to do: the migration is complete
 //! ```
@@ -39,11 +39,11 @@ const BATCH_BYTES: usize = 1 << 20;
 pub struct SwapProgress {
     pub from: Stack,
     pub to: Stack,
-    /// False while the data is copied, and true while the copy is read back for verification.
+    /// The phase of the migration: false while it copies data to the new store, true while it verifies the copy.
     pub checking: bool,
     /// Number of entries that the migration has copied so far, or verified if it is in its verification phase.
     pub entries: u64,
-    /// The old engine's estimate of its number of records.
+    /// The number of records to migrate, as estimated by the source engine.
     pub records_estimate: u64,
 }
 
@@ -60,18 +60,19 @@ pub struct Migrated {
     pub bytes_after: u64,
 }
 
-/// The entry count and digest of a table. The digest covers decoded values, so it does not depend on the adapters.
+/// The entry count and hash of one logical table of the store, such as records or hints. The hash covers decoded
+/// values, so compression and encryption do not affect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TableDigest {
     pub table: Table,
-    /// Number of keys in the table, including the store's own marker that detects lost writes.
+    /// Number of keys in the table, including the internal key that the store writes to detect lost writes.
     pub entries: u64,
     /// A hash over all keys and values, in key order.
     pub digest: u64,
 }
 
-/// Recovers from a crash during the directory renames at the end of a migration. If the configured engine and adapters
-/// (`asked`) are those of the old store, this restores the old store. Otherwise it activates the migrated store.
+/// Recovers from a crash during the directory renames that end a migration to another storage engine or value encoding.
+/// Restores the old store if it matches the configuration (`asked`). Otherwise activates the new store.
 pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.exists(&replaced)? {
@@ -80,8 +81,8 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
-        // The migrated store moves to `building/`, to be deleted. Empty that directory first. This is safe, because the
-        // old store is in `replaced/` and the migrated store is in `live/`.
+        // Undo the migration: move the new store from `live/` to the scratch directory `building/`, to be deleted
+        // later. Clearing `building/` first is safe, because it holds neither the old store nor the new one.
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -103,7 +104,8 @@ pub(crate) fn log_replaced_store(home: &StoreDirectory<'_>) {
 pub(crate) fn remove_old_stores(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
     remove_building(home)?;
     if home.exists(&home.replaced())? {
-        // Rename before deleting, so that a crash never leaves an incomplete store under the name `replaced`.
+        // Rename the pre-migration store from `replaced/` to the scratch directory `building/`, and delete it there.
+        // Crash recovery may restore `replaced/`, so that directory must never be half deleted.
         home.rename(&home.replaced(), &home.building())?;
         remove_building(home)?;
     }
@@ -183,7 +185,7 @@ fn chain_of(home: &StoreDirectory<'_>, found: &Stack, asked: Requested<'_>) -> R
     found.forms.iter().map(reader).collect::<Result<_, _>>().map(Chain::new)
 }
 
-/// An engine and the adapters in front of it.
+/// The source or target of a migration: a storage engine, and the plugins that encode its values (such as encryption).
 struct Side<'a> {
     engine: &'a dyn Native,
     chain: Chain,
@@ -302,7 +304,8 @@ fn check(
     Ok(())
 }
 
-/// Reads all entries of `table`, internal ones included, and passes them to `take` in batches with their byte size.
+/// Reads all entries of `table`, including the store's own bookkeeping keys. Calls `take` with each batch of entries
+/// and the batch's size in bytes.
 fn in_batches(
     home: &StoreDirectory<'_>,
     from: &dyn Read,

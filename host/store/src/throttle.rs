@@ -6,7 +6,7 @@ use std::time::Duration;
 /// the slowest disks flush memtables.
 const NANOS_PER_BYTE_AT_FULL: f64 = 500.0;
 
-/// Longest delay of one batch before the backlog is checked again.
+/// Longest time that a throttled write sleeps before it checks the storage engine's backlog again.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Write delays below this duration are accumulated, because `sleep` is not precise enough for them.

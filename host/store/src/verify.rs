@@ -31,7 +31,7 @@ pub struct Verified {
     pub samples: Vec<Difference>,
     /// The primary engine's estimate of its number of records.
     pub records_estimate: u64,
-    /// Size of the primary store on disk.
+    /// Disk usage of the store that serves reads, without its copy on the second engine.
     pub store_bytes: u64,
     /// Size of the shadow (mirror) store on disk.
     pub shadow_bytes: u64,
@@ -54,7 +54,7 @@ impl Verified {
         self.tables.iter().map(|table| table.entries).sum()
     }
 
-    /// Number of differing keys in all tables.
+    /// Returns the total number of keys that differ between the store and its copy on the second engine.
     #[must_use]
     pub fn differing(&self) -> u64 {
         self.tables.iter().map(|table| table.differing).sum()
@@ -63,7 +63,8 @@ impl Verified {
 
 /// Compares all data of the closed store in `options.directory` with its shadow (mirror), and changes nothing.
 ///
-/// `on_progress` is called after each page. The engines are taken from the marker files, not from `options`.
+/// `on_progress` is called after each page. Each store is opened with the engine that its directory records, not the
+/// one in `options`.
 ///
 /// # Errors
 /// [`OpenError::NoShadow`] or [`OpenError::ShadowNotInSync`] if there is no shadow to compare with. Other errors if a
@@ -93,8 +94,8 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     let directory = home.shadow();
     let shadow_home = StoreDirectory { directory: &directory };
     shadow::take_mark(&home)?;
-    // To make the shadow (mirror) store the primary, rename the directories as a migration to another engine does. The
-    // crash recovery of migrations then covers this case too.
+    // Replace the store with its verified copy. Use the same directory renames as an engine migration, so that the
+    // crash recovery for migrations covers this case too.
     swap::remove_old_stores(&home)?;
     home.rename(&shadow_home.live(), &home.building())?;
     files::sync_directory(&directory).map_err(|e| home.io(&e))?;

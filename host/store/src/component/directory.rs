@@ -234,8 +234,9 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // The file is synced now, and the plugin can't write to it during this call. So remove it from the list of
-        // unsynced files. The list keeps its files open, which would keep a deleted file's space in use.
+        // Remove the file from the list of unsynced files. This is safe, because the plugin can't write while it waits
+        // for the sync. The list keeps its files open, so a stale entry would hold disk space if the file is deleted
+        // later.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }
@@ -297,8 +298,8 @@ mod tests {
         let (home, files) = directory();
         files.create("a.log").unwrap();
         files.append("a.log", b"one").unwrap();
-        // Simulate a partial write: add bytes to the file without updating the length that the host has cached. Give
-        // the host a read-only descriptor, so that both appending and truncating fail.
+        // Simulate a partial write: add bytes to the file without updating the length that `files` has cached. Also
+        // replace the cached file handle with a read-only one, so that both appending and truncating fail.
         fs::write(home.path().join("a.log"), "one and").unwrap();
         let file = File::open(home.path().join("a.log")).unwrap();
         let broken = Used { file: Arc::new(Opened { file, length: AtomicU64::new(3) }), last: 0 };

@@ -66,7 +66,8 @@ pub(super) fn list(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(journals)
 }
 
-/// Returns the offset after the last valid batch of a journal, or `None` if only zeros follow that batch.
+/// Returns the offset at which the damage in a journal file begins, which is the end of its last valid batch. Returns
+/// `None` if the file is undamaged: only zero padding follows that batch.
 fn first_damage(path: &Path) -> io::Result<Option<u64>> {
     let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
     let mut end = 0;

@@ -62,7 +62,7 @@ impl JournalSync {
     pub(super) fn wrote(&self, bytes: u64) -> Result<(), StoreError> {
         if self.unsynced.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNSYNCED_MAX {
             self.unsynced.store(0, Ordering::Relaxed);
-            // If the channel is full, a sync is already pending and will cover these bytes.
+            // Wake the fsync thread. If its channel is full, an fsync is already pending and will cover this write.
             let _ = self.wake.as_ref().map(|wake| wake.try_send(()));
         }
         self.failure.check()
@@ -102,9 +102,9 @@ fn write_back(directory: &Path) -> io::Result<()> {
     open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
 }
 
-/// Makes `newest` refer to the newest journal file. If fjall has started a new journal, this first syncs the previous
-/// one. fjall has synced that file too, but a write error must also be checked on this descriptor: Linux reports it
-/// only once per descriptor.
+/// Points `newest` at the newest journal file. If fjall has started a new journal, this first syncs the old file in
+/// `newest`, although fjall has synced it too. Linux reports a write error once per file descriptor, so closing ours
+/// without an fsync could hide an error.
 fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
     let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
     if newest.as_ref().is_some_and(|(known, _)| *known == path) {
@@ -142,7 +142,8 @@ mod tests {
         trail.wrote(UNSYNCED_MAX - 1).expect("below the threshold again after the sync");
         // Make the fsync fail, by putting a socket where a journal file is expected.
         std::os::unix::net::UnixListener::bind(directory.path().join("2.jnl")).expect("a socket");
-        // This call starts the background fsync, and may already report that the fsync has failed.
+        // Writing one more byte triggers the background fsync. Ignore the result: depending on timing, `wrote` may or
+        // may not see the failure yet.
         let _ = trail.wrote(1);
         let begin = std::time::Instant::now();
         while trail.wrote(0).is_ok() {

@@ -22,9 +22,10 @@ const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
 /// A message to the thread that frees deleted files.
 enum TrashTask {
-    /// Keep this new file open, to free it gradually after its deletion.
+    /// Asks the thread to open an SSTable or journal that fjall has just created. When fjall later deletes the file,
+    /// the open handle lets the thread free its space gradually.
     Hold(PathBuf),
-    /// Look for deleted files now.
+    /// Asks the thread to check now which of its open files fjall has deleted, and to start freeing their space.
     Collect,
 }
 
@@ -73,8 +74,8 @@ impl Maintenance {
         Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, trash, wake, running, threads })
     }
 
-    /// Starts to free the files that fjall has deleted. Pass the result to [`Self::has_emptied_trash_since`] to check
-    /// for completion.
+    /// Asks a background thread to free the space of files that fjall has deleted. They still use space, because that
+    /// thread holds them open. Pass the result to [`Self::has_emptied_trash_since`] to check for completion.
     pub(super) fn collect_trash(&self) -> Instant {
         let now = Instant::now();
         let _ = self.trash.as_ref().map(|trash| trash.send(TrashTask::Collect));

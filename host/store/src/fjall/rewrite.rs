@@ -26,8 +26,8 @@ const MAJOR_OUTPUT_MAX: u64 = 2;
 /// Maximum number of small files that a level is split into. With more files, fjall takes too long to choose a merge.
 const PIECES_MAX: u64 = 256;
 
-/// An LSM level is split into small files only if it has at most this many files. The split first moves these files to
-/// level 0, and adds one file there. The total must stay below four, at which fjall would start its own compaction.
+/// Maximum number of files in an LSM level that `split` rewrites into smaller files. `split` moves them to level 0 and
+/// flushes one more file there. Level 0 must stay below four files, at which fjall would start its own compaction.
 const SPLIT_FILES_MAX: usize = 2;
 
 /// The key for dummy writes, which advance fjall's sequence number or fill up its journal. Scans never return this key.
@@ -39,7 +39,8 @@ const JOURNAL_BYTES: u64 = 64_000_000;
 
 /// Interval at which a compaction checks whether a flush, or another compaction, has ended.
 const POLL: Duration = Duration::from_millis(5);
-/// Interval at which a compaction checks whether old snapshots are closed. Each check flushes a memtable.
+/// Interval at which a compaction checks whether the snapshots that pin obsolete files are closed. Each check costs a
+/// memtable flush.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(500);
 /// How long a compaction waits for old snapshots, or for fjall's own compactions, before it fails.
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -79,9 +80,9 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Returns the input files of the smallest merge of LSM level `number` into the next level. fjall's leveled compaction
-/// picks a run of adjacent files in the next level. It adds the files of level `number` that lie within the key range
-/// of that run.
+/// Predicts which files fjall picks to merge part of LSM level `number` into the next level. Each candidate is a run of
+/// adjacent files in the next level, plus the files of level `number` within that run's key range. Returns the
+/// candidate with the fewest bytes.
 fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
     let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {
@@ -104,24 +105,25 @@ fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>
 /// Returns a compaction strategy that makes fjall run the smallest possible merge of LSM level `number` into the next
 /// level ([`smallest_step`]). `input_bytes` is the size of that merge's input.
 ///
-/// fjall compacts the level that exceeds its size limit by the largest factor. So the strategy selects a level by
-/// setting these limits. fjall limits the topmost level in use to the size of one output file. It multiplies the limit
-/// by a configured ratio for each level below.
+/// Each level has a size limit. For the first non-empty level below level 0, the limit is the target file size. Each
+/// deeper level multiplies the limit by a configured ratio. fjall compacts the level that exceeds its limit by the
+/// largest factor. So the strategy sets the file size and the ratios to make that level `number`.
 fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
     // fjall's leveled compaction rejects an input of more than 50 times the size of an output file.
     let strategy = |file_bytes: u64| Leveled::default().with_table_target_size(file_bytes.max(input_bytes / 25));
     if number + 1 == LAST_LEVEL {
-        // Setting the level-0 threshold to 0 makes the size limit of every level 0. fjall then merges into the last
+        // With `l0_threshold` set to zero, all levels have a size limit of zero bytes. fjall then merges into the last
         // level.
         return Arc::new(strategy(table_bytes).with_l0_threshold(0));
     }
     let levels_above = (1..number).skip_while(|above| ids(keyspace, *above).is_empty()).count();
     let (ratios, file_bytes) = match levels_above.checked_sub(1) {
-        // Make fjall choose level `number`. These ratios between level sizes give that level a size limit of 0, and the
-        // deeper levels no limit.
+        // fjall compacts the level that most exceeds its size limit. To select level `number`, use level size
+        // multipliers that give it a limit of about 0, and the deeper levels no limit.
         Some(between) => ([vec![1.0; between], vec![1e-20, 1e30]].concat(), table_bytes),
-        // fjall compacts the level with the highest score, and the score of level 0 is its number of files. Choose the
-        // file size so that level `number` scores higher.
+        // fjall compacts the level with the highest score. Level 0 scores its number of files. Level `number` scores
+        // its size divided by the target file size. So choose a target file size small enough for level `number` to
+        // beat level 0.
         None => (vec![f32::MAX], bytes_of(&level(keyspace, number)) / (ids(keyspace, 0).len() as u64 + 2)),
     };
     Arc::new(strategy(file_bytes.min(table_bytes)).with_l0_threshold(1).with_level_ratio_policy(ratios))
@@ -190,8 +192,8 @@ impl Rewrite<'_> {
             while self.compaction.space.level() == FreeSpace::Low && began.elapsed() < WAIT_MAX {
                 let (before, strategy) = (keyspace.tree.current_version().id(), &keyspace.config.compaction_strategy);
                 self.merge(keyspace, |seqno| keyspace.tree.compact(strategy.clone(), seqno))?;
-                // Compact the metadata table only once. `release` below flushes a new SSTable to that table, so there
-                // would always be more to compact.
+                // Leave the loop after one compaction of the metadata table. Each iteration ends with `release`, which
+                // flushes a new SSTable to that table. So the loop would always find more to compact.
                 if table == Table::Meta || keyspace.tree.current_version().id() == before {
                     break;
                 }
@@ -306,9 +308,9 @@ impl Rewrite<'_> {
                 }
                 let files = ids(keyspace, upper).len();
                 let refused_bytes = self.merge_in_steps(table, upper)?;
-                // A file can't be merged in a small step if its keys extend beyond the key range of the next level.
-                // Leave such files where they are, and report success if at least half of the level's files were
-                // merged.
+                // fjall's incremental merge only picks files whose keys lie within the key range of the next level.
+                // Leave the other files where they are. The level counts as merged if at least half of its files are
+                // gone.
                 if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
                 }
@@ -356,9 +358,9 @@ impl Rewrite<'_> {
         if bytes > budget {
             return Ok(());
         }
-        // Move the files to level 0, because fjall accepts a small output file size only for a merge of level 0. Reads
-        // assume that level 0 has the newest data, so the move is safe only if the levels above these files are empty.
-        // Block flushes, to keep those levels empty until the move.
+        // Move the files of the second to last level to level 0. Only a merge of level 0 lets fjall write very small
+        // output files. Reads assume that level 0 has the newest data, so all lower-numbered levels must be empty.
+        // Block flushes, to keep them empty until the move.
         let no_flush = keyspace.tree.get_flush_lock();
         if !files_in(keyspace, 0..=LAST_LEVEL - 2).is_empty() {
             return Ok(());
@@ -366,11 +368,11 @@ impl Rewrite<'_> {
         self.change(|| Ok(keyspace.tree.compact(Arc::new(MoveDown(LAST_LEVEL - 1, 0)), 0)?))?;
         drop(no_flush);
         self.compaction.space.set_aside(bytes);
-        // Flush once, to add another sorted run to level 0. If level 0 had only one run, fjall would move it down
-        // unchanged instead of splitting it.
+        // Flush once, to add a second sorted run to level 0. The merge below must rewrite level 0 into small files, but
+        // fjall would move a single run down unchanged.
         self.flush(&[table])?;
-        // Merge level 0 into small files. With these options the last level is over its size limit, so fjall writes the
-        // small files to a new level above it.
+        // Merge level 0 into small files. The small target file size also shrinks fjall's size limit for the last
+        // level. fjall then considers that level full, and writes the output to a new level above it.
         let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
         let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
         self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
@@ -386,9 +388,9 @@ impl Rewrite<'_> {
         for _ in 0..steps_max {
             let Some(input) = smallest_step(keyspace, upper) else { break };
             let bytes = bytes_of(&input);
-            // If the input is far larger than level `upper`, fjall may choose to merge level 0 instead of this level.
-            // To be safe, require as much disk space as the whole input takes. A merge into the last level does not
-            // have this risk.
+            // If the files to merge are far larger in total than level `upper`, fjall may merge level 0 instead. The
+            // output size is then uncertain, so require free space for the full size of these files. A merge into the
+            // last level does not have this risk.
             let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
             if is_risky || self.make_space(&input, upper + 1)?.is_none() {
                 return Ok(Some(bytes));

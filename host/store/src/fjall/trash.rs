@@ -10,8 +10,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The maximum number of fjall's files that are held open, so that their space can be freed gradually once fjall
-/// deletes them. Above this limit, the oldest file is closed, because it is the least likely to be deleted.
+/// The maximum number of fjall's files that are held open. An open handle keeps a deleted file's space allocated, so
+/// that it can be truncated gradually. Above this limit, the oldest file is closed: it has survived the most
+/// compactions, so it is the least likely to be deleted.
 const HELD_MAX: usize = 64;
 /// A deleted file is truncated in steps of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -21,9 +22,11 @@ const WAITING_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Trash {
-    /// Open files that fjall has not deleted yet, oldest first.
+    /// Handles to the SSTables and journals that fjall still uses, oldest first. They are kept open so that their space
+    /// can be freed gradually after fjall deletes them.
     held: VecDeque<(PathBuf, File)>,
-    /// Unlinked files that wait for truncation, each with its remaining length.
+    /// Deleted files that are still open, each with its remaining length. They are truncated gradually, because freeing
+    /// a large file at once can stall the disk.
     waiting: VecDeque<(File, u64)>,
 }
 
@@ -35,8 +38,8 @@ impl Trash {
             return;
         }
         let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-        // Files are truncated once their link count is 0, which normally means that they were deleted. Some network
-        // file systems report 0 for live files too, so do not track such files.
+        // This module takes a link count of 0 to mean "deleted", and then truncates the file to free its space. Some
+        // network file systems report 0 for live files too. So keep the handle only if the count is above 0 now.
         if file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
             self.held.push_back((path.to_owned(), file));
         }
@@ -67,7 +70,8 @@ impl Trash {
         Ok(())
     }
 
-    /// Truncates the oldest deleted file by one step. Returns false if no file is waiting.
+    /// Frees up to `PIECE_BYTES` of disk space by truncating the oldest file that is deleted but still open. Returns
+    /// false if there is no such file.
     pub(super) fn free_piece(&mut self) -> bool {
         let Some((file, bytes)) = self.waiting.front_mut() else { return false };
         *bytes = bytes.saturating_sub(PIECE_BYTES);

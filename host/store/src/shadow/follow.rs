@@ -94,9 +94,9 @@ struct Follower<'a> {
     beacons: Beacons,
     /// Where the copy of existing data to the shadow engine continues, or `None` if the copy is complete.
     filling: Option<Cursor>,
-    /// Where the comparison of the primary and shadow engines continues.
+    /// The table and key at which the next comparison of the store with its copy starts.
     cursor: Cursor,
-    /// When the next key range is copied to the shadow engine or compared.
+    /// The time at which the next key range of the store is backfilled into its copy, or compared with that copy.
     due: Instant,
     applied: u64,
 }
@@ -229,7 +229,8 @@ impl<'a> Follower<'a> {
         Ok(self.setup.options.compare_every)
     }
 
-    /// Flushes the shadow engine and records it as in sync, if the primary closed cleanly and the backfill is complete.
+    /// Syncs the store's copy to disk, and records that the next start can reuse it. Does nothing unless the store
+    /// closed cleanly and all of its existing data has been copied.
     fn close(self, beacon: Option<u64>) -> Result<(), String> {
         let (Some(beacon), None) = (beacon, &self.filling) else { return Ok(()) };
         self.engine.sync().map_err(describe)?;

@@ -164,7 +164,8 @@ fn only_user_data_passes_through_the_adapters() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // The digests table also stores quarantined (corrupt) records. These are user data, so the adapters encode them.
+    // Scrub quarantines corrupt records under a key prefix in the digests table. They are user data, so they must be
+    // encoded (encrypted, for example) like other records.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };
@@ -182,8 +183,8 @@ fn a_batch_takes_one_adapter_call_and_so_does_each_page_of_a_scan() {
     store.apply(batch.collect(), Durability::Os).unwrap();
     assert_eq!((mask.calls.load(Relaxed), mask.largest.lock().unwrap().0), (1, 400));
     assert_eq!(pairs(&*store, Table::Records).len(), 400);
-    // The write makes one call to the adapter. The scan makes five calls, with batches of 16, 32, 64, 128 and 160
-    // values.
+    // Expect six calls to the mock encoder: one to write the 400 values, and five to scan them. The scan decodes
+    // batches of 16, 32, 64 and 128 values, and then the remaining 160.
     assert_eq!(mask.calls.load(Relaxed), 6);
 }
 
@@ -253,7 +254,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
         assert_eq!((found[0].1[0], found[1].1[0], &found[2].1[..]), (UNREADABLE, UNREADABLE, &b"c"[..]));
         assert_eq!(store.get(Table::Records, b"b").unwrap().unwrap()[0], UNREADABLE);
         assert_eq!(&store.get(Table::Records, b"a").unwrap().unwrap()[..], [UNREADABLE, 1], "its bytes are kept");
-        // If the adapter returns a decoded value with the wrong length, the store also reports the value as unreadable.
+        // Make the mock decoder return a value of the wrong length. The store must report that value as unreadable.
         mask.fault.store(LENGTHENS, Relaxed);
         assert_eq!(store.get(Table::Records, b"c").unwrap().unwrap()[0], UNREADABLE);
     }
@@ -282,8 +283,8 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Simulate a corrupt encryption key id: flip a bit in the XOR mask that the mock adapter stores with the value.
-        // The mask is the third stored byte, after the format byte and the length.
+        // Simulate a corrupt encryption key id. The mock cipher stores its XOR mask with each value as the key id, so
+        // flip a bit in that mask. It is the third stored byte, after the format byte and the length.
         let mut flipped = Vec::new();
         without_adapters(directory.path(), |store| {
             flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
@@ -351,8 +352,9 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // Also test with a third store in `building/`. An older release leaves one there if it starts a second
-        // migration and then fails.
+        // A crashed migration leaves the old store in `replaced/` and the new one in `live/`. Also test with a third
+        // store in the scratch directory `building/`. An older release leaves one there if it starts another migration
+        // and fails.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();

@@ -59,7 +59,8 @@ pub(crate) fn last(store: &dyn Store) -> u64 {
     value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap()))
 }
 
-/// The expected contents of a store after the first batches of the test sequence. Applied batches can't be undone.
+/// The expected contents of a store that has applied `batch(1)` up to `batch(batches)`. The model only moves forward,
+/// so it can't check a store that has fewer batches than at the previous check.
 #[derive(Default)]
 pub(crate) struct Model {
     batches: u64,
@@ -85,7 +86,8 @@ impl Model {
     }
 }
 
-/// A child process that writes the next batches to a store, and prints the number of each acknowledged batch.
+/// A handle to a child process that writes numbered test batches to a store, continuing after the last stored one. The
+/// process prints the number of each acknowledged batch.
 pub(crate) struct Writer {
     child: Child,
     acks: Receiver<u64>,
@@ -118,8 +120,8 @@ impl Writer {
         let (send, acks) = channel();
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                // Search the whole line for `ack `, because the test harness prints the test's name at the start of the
-                // child process's first line.
+                // The writer process prints `ack N` once the store has acknowledged batch N. Search the whole line,
+                // because the test harness prints the test's name at the start of the first line.
                 if let Some(n) = line.split("ack ").nth(1).and_then(|n| n.parse().ok()) {
                     let _ = send.send(n);
                 }

@@ -138,8 +138,8 @@ fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
         store.apply(history::batch(1), Durability::Sync).unwrap();
         disk.hold_syncs();
         let synced = thread::scope(|scope| {
-            // Write until the store stops. The writes trigger a memtable flush, and fjall syncs its journal before
-            // that.
+            // Keep writing until the fsync failure that is injected below makes a write fail. The writes fill the
+            // memtable, and fjall syncs its journal before it flushes a memtable.
             let writer = scope.spawn(|| (2..10_000).find(|n| store.apply(history::batch(*n), Durability::Os).is_err()));
             while !disk.has_held_syncs() {
                 assert!(!writer.is_finished(), "{engine}: nothing is flushed");

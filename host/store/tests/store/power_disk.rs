@@ -25,7 +25,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const ROOT: u64 = 1;
 
-/// Disables the kernel's cache of attributes and entries, which would otherwise survive a power cut.
+/// How long the kernel may cache file attributes and directory entries of this FUSE file system. It is zero, because
+/// cached data would survive a simulated power cut.
 const TTL: Duration = Duration::ZERO;
 
 #[derive(Clone, Default)]
@@ -155,8 +156,8 @@ impl State {
         Ok(())
     }
 
-    /// Called for each rename. If `ino` is a directory, decrements the number of renames left until the scheduled power
-    /// cut. Returns that power cut when the number reaches zero.
+    /// Counts one rename toward the scheduled power cut, and returns that cut when it is due. `ino` is the renamed
+    /// item. Only renamed directories count, because a migration switches stores by renaming directories.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan
@@ -323,8 +324,8 @@ impl PowerDisk {
         self.state().held.as_ref().is_some_and(|held| !held.is_empty())
     }
 
-    /// Fails the blocked fsync calls and stops blocking. As on Linux, every other open file reports the error once, at
-    /// its next fsync.
+    /// Fails the fsync calls that this simulated disk is blocking, and stops blocking new ones. As on Linux, each of
+    /// the remaining open files also reports the error once, at its next fsync.
     pub(crate) fn fail_held_syncs(&self) {
         let mut state = self.state();
         state.pending_errors = (1..=state.opened).collect();

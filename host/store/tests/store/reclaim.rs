@@ -13,9 +13,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const VALUE_BYTES: u64 = 16 << 10;
-/// Number of values that make up 16 MiB.
+/// Number of keys in the standard test data set. With values of `VALUE_BYTES`, the set takes 16 MiB.
 const KEYS: u64 = 1_024;
-/// The number of the first small test record. Small records have values of 1 KiB, and keys that begin with a hash.
+/// Test records with an index at or above this one are small: they have 1 KiB values, and keys that begin with a hash.
 const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
 const FIXED_BYTES: u64 = 4 << 20;
@@ -182,7 +182,7 @@ fn writes_and_snapshots_are_unaffected_by_a_running_compaction() {
 fn closing_the_store_abandons_a_running_compaction() {
     for engine in durable() {
         let home = tempfile::tempdir().unwrap();
-        // At this rate, the compaction would take months.
+        // Throttle compaction to one byte per second, so that it is still running when the test closes the store.
         let options = Options { reclaim_bytes_per_second: 1, ..small(engine, home.path()) };
         let store = open(&options).unwrap();
         fill(&*store, 0..KEYS);
@@ -224,14 +224,14 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 
 #[test]
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
-    // 12 MiB are deleted, and 20 MiB remain.
+    // The key ranges of the test data: 12 MiB of records to delete, and 20 MiB of records to keep.
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
     // Skip RocksDB. It compacts whole files of 64 MiB, and this test's small disk has no room for that.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        // Keep enough disk space free for 24 of this test's small fjall SSTables. The default options also keep space
-        // for 24 SSTables.
+        // Scale the disk reserve, which compactions need for their output, down to this test's small fjall SSTables. 6
+        // MiB holds 24 of them, just as the default reserve holds 24 SSTables of the default size.
         let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
         fill(&*store, deleted.start..live.end);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.

@@ -23,7 +23,8 @@ fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     crate::pairs().chain(alone.map(|engine| (engine, engine)))
 }
 
-/// Options for a store that is compared with its shadow (mirror) engine almost continuously.
+/// Returns options for a store that mirrors its writes to a second engine. The store checks the two engines for
+/// differences every millisecond.
 pub(crate) fn shadowed((engine, shadow): (Engine, Engine), directory: &Path) -> Options {
     let compare_every = Duration::from_millis(1);
     let shadow = ShadowOptions { engine: small(shadow, directory), compare_every, ..ShadowOptions::default() };
@@ -58,7 +59,8 @@ fn wait_following(store: &dyn Store) -> ShadowStats {
     })
 }
 
-/// Waits until every entry has been compared between the two engines again, or the shadow engine has stopped.
+/// Waits until the background check has made a full new pass that compares the store with its copy on the second
+/// engine. Also returns if mirroring to that engine has stopped.
 fn wait_compared(store: &dyn Store) -> ShadowStats {
     let (before, entries) = (stats(store).compared, contents(store).len() as u64);
     wait(store, |stats| stats.compared > before + 2 * entries || stats.state.has_ended())
@@ -79,7 +81,7 @@ fn assert_not_in_sync(options: &Options) {
     assert!(matches!(refused, OpenError::ShadowNotInSync { .. }), "{refused}");
 }
 
-/// Applies the next batches of the fixed test sequence, up to batch `to`.
+/// Writes the numbered test batches that `store` does not have yet, up to and including batch `to`.
 fn write_until(store: &dyn Store, to: u64) {
     for n in last(store) + 1..=to {
         store.apply(batch(n), Durability::Os).unwrap();
@@ -138,8 +140,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
         drop(store);
         let store = open(&options).unwrap();
         let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Keep writing until many entries have been compared. Meanwhile the existing data is being copied to the shadow
-        // (mirror) engine, so the writes hit both copied and uncopied keys.
+        // Keep writing until the background check has compared 10,000 entries of the store with its copy on the second
+        // engine. The existing data is copied during these writes, so they hit both copied and uncopied keys.
         while stats(&*store).compared < 10_000 {
             n += 1;
             let mut changes = batch(n);
@@ -163,7 +165,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
             while stats(&*store).lag > 300 {
                 sleep(Duration::from_millis(1));
             }
-            // The timeout is long, because a plugin engine needs a minute for the backfill on a slow machine.
+            // The timeout is long, because copying the existing data to a plugin engine takes a minute on a slow
+            // machine.
             assert!(began.elapsed() < Duration::from_secs(300), "{:?}", stats(&*store));
             sleep(Duration::from_micros(300));
         }
@@ -317,7 +320,8 @@ fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
             sleep(Duration::from_millis(300 + round * 170));
             let acked = writer.kill();
             let refused = verify(&options, &mut |_| {}).expect_err("there is nothing to compare");
-            // `NoShadow` occurs if the writer was killed before it created the shadow's files.
+            // The store's copy on the second engine is either out of sync or missing. It is missing (`NoShadow`) if the
+            // child process was killed before it created the copy.
             assert!(matches!(refused, OpenError::ShadowNotInSync { .. } | OpenError::NoShadow { .. }), "{refused}");
             let store = open(&options).unwrap();
             assert!(wait_following(&*store).filled > 0);
@@ -374,7 +378,7 @@ fn an_outdated_shadow_is_backfilled_and_an_unconfigured_one_is_deleted() {
             filled
         };
         assert_eq!(run_in_sync(), 0);
-        // Opening the store without a shadow deletes the shadow's files.
+        // Opening the store with mirroring to a second engine turned off deletes that engine's directory, `shadow/`.
         drop(open(&small(engine, directory.path())).unwrap());
         assert!(!directory.path().join("shadow").exists());
         assert!(run_in_sync() > 0);

@@ -182,8 +182,8 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // Simulate a disk that lost synced writes. The file `floor` records how far the store was synced. Copy it into
-        // an older copy of the store, which lacks the latest writes.
+        // Simulate a disk that lost synced writes. The file `floor` records how far the store was synced. Put the
+        // current `floor` into an older backup of the store, so that it promises writes that the backup lacks.
         let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
@@ -249,7 +249,8 @@ fn a_power_cut_at_any_step_loses_nothing() {
             assert_eq!(disk.has_power(), rename > RENAMES, "{cut}");
             assert_eq!(status.unwrap().success(), rename > RENAMES, "{cut}");
             if rename > RENAMES {
-                // The migration has finished, and must survive a power cut now.
+                // The child process completed the engine migration without a power cut. Cut the power at this point, to
+                // check that the result is durable.
                 disk.cut(torn);
             }
             unmount(session);
