@@ -33,7 +33,7 @@ pub(crate) const FIRST: KeyspaceId = KeyspaceId(2);
 
 /// A causal keyspace that keeps siblings.
 pub(crate) const CARTS: KeyspaceId = KeyspaceId(3);
-/// A keyspace with N = 1. The test disks know this keyspace through [`COPIES`], but the test cluster's state does not
+/// A test keyspace with N = 1. It has anti-entropy digests on the test disks, but the test cluster's state does not
 /// list it.
 pub(crate) const ALONE: KeyspaceId = KeyspaceId(4);
 /// A keyspace of the data type [`Tallies`].
@@ -67,7 +67,7 @@ struct DiskState {
     broken: Option<StoreError>,
     takes_no_new_keys: bool,
     stats: StoreStats,
-    /// The metadata cache, with few slots so that keys evict each other. A restart drops it.
+    /// The test disk's cache of record metadata. It has few slots, so that tests exercise eviction. A restart drops it.
     meta_cache: Option<MetaTable>,
 }
 
@@ -122,7 +122,8 @@ impl Disk {
         self.state.lock().unwrap()
     }
 
-    /// Returns the `Ports` that a disk job runs against. This test disk serves as both the store and the caches.
+    /// Returns the dependencies that record reads and writes need. This test disk serves as the store, the record
+    /// metadata cache and the anti-entropy digest table.
     pub(crate) fn ports<'a>(&'a self, resolve: &'a dyn Resolve) -> Ports<'a> {
         Ports {
             store: self,
@@ -404,14 +405,14 @@ pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
     WriteOutcome::DotAllocated(crate::index::dots::Allocated { counter, skipped: 0 })
 }
 
-/// Builds the outcome of applying the CRDT write `job` locally. `state` is the new CRDT state.
+/// Builds the result that the local store returns after it has applied a CRDT write. `state` is the new CRDT state.
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
     let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
     let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version });
     WriteOutcome::Applied { version, superseded, reply: None }
 }
 
-/// A job for a client's write to the last-write-wins keyspace, with `Sync` durability.
+/// Builds a test write for the local store: a client's write with last-write-wins resolution and `Sync` durability.
 pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
     let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver };
@@ -497,7 +498,8 @@ pub(crate) fn non_owner(state: &State, key: &Key) -> NodeId {
     *state.members.keys().find(|id| !owners.contains(id)).unwrap()
 }
 
-/// The completion of a job that changed no key, for tests that simulate the disk themselves.
+/// Builds the input that tells a node that the disk operation `job` has finished without changing a key. For tests that
+/// simulate the disk themselves.
 pub(crate) const fn done(job: JobId, outcome: Outcome) -> Input {
     Input::Done(Done { job, outcome, changed: Vec::new(), damaged: None })
 }

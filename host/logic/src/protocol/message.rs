@@ -54,7 +54,8 @@ pub enum Message {
         key: Key,
         /// The id under which owners record the operation for deduplication.
         id: ReceiptId,
-        /// The timestamp of the retry. The owner promises not to apply any attempt with an earlier timestamp.
+        /// The timestamp of the retried CRDT operation. The owner promises to reject any delayed attempt of that
+        /// operation with an earlier timestamp.
         claim: Hlc,
     },
     /// The coordinator asks a fallback node to store a hint for an unavailable owner (sloppy quorum).
@@ -160,11 +161,12 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
-    /// The local store has stored the version and allocated its dot. Peers never send this outcome.
+    /// The coordinator's own store has assigned a dot to the new version and stored it. This write result never crosses
+    /// the network.
     DotAllocated(Allocated),
     /// The local store has applied a data type operation. Peers never send this outcome.
     Applied {
-        /// The new version, with its allocated dot. Its value is the data type's state, unless the write was a delete.
+        /// The new version, with its allocated dot. Its value is the updated CRDT state, unless the write was a delete.
         version: Box<Version>,
         /// The dots that the new version supersedes: those of all versions in the local record and in the coordinator's
         /// quorum read.
@@ -176,7 +178,8 @@ pub enum WriteOutcome {
     /// holds the dot of a version that includes the operation, and the owner's whole record. `None`: the owner does not
     /// remember applying the operation.
     DedupAnswer(Option<(Dot, Record)>),
-    /// The data type rejected the operation or failed, and nothing was written. Peers never send this outcome.
+    /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the
+    /// coordinator, so this result never crosses the network.
     NotApplied(TypeError),
     /// The record has a later timestamp than this client write. The coordinator must retry with a greater timestamp.
     StaleTimestamp {
@@ -185,7 +188,7 @@ pub enum WriteOutcome {
     },
     /// The write was created in an old epoch, from which the owner no longer accepts writes.
     StaleEpoch {
-        /// The owner's epoch.
+        /// The current cluster epoch on the node that rejected the request.
         current: Epoch,
     },
     /// The owner refused. Nothing was written.
@@ -207,10 +210,10 @@ pub enum ReadOutcome {
     Record(Record),
     /// The digest of the owner's record.
     Digest(u64),
-    /// The owner rejected the read. Either the request's epoch is too old, or the owner has lost the partition since
-    /// that epoch.
+    /// The node rejected the read, because the request's cluster epoch is outdated. Either that epoch is too old to
+    /// accept, or the node no longer owns the partition.
     StaleEpoch {
-        /// The owner's epoch.
+        /// The current cluster epoch on the node that rejected the request.
         current: Epoch,
     },
     Refused(Refused),
@@ -220,10 +223,10 @@ pub enum ReadOutcome {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PageOutcome {
     Page(Page),
-    /// The owner rejected the read. Either the request's epoch is too old, or the owner has lost the partition since
-    /// that epoch.
+    /// The node rejected the read, because the request's cluster epoch is outdated. Either that epoch is too old to
+    /// accept, or the node no longer owns the partition.
     StaleEpoch {
-        /// The owner's epoch.
+        /// The current cluster epoch on the node that rejected the request.
         current: Epoch,
     },
     Refused(Refused),
@@ -250,7 +253,8 @@ pub enum Refused {
     DiskFull,
     #[error("its store failed")]
     Store,
-    /// The key has the maximum number of siblings. Its writers send no causal context, or its resolver fails.
+    /// The write is refused because the key has the maximum number of siblings. Likely causes: clients send no causal
+    /// context, or the conflict resolver fails.
     #[error("too many siblings")]
     TooManySiblings,
     /// The key's causal context has too many actors or gaps.
@@ -259,8 +263,8 @@ pub enum Refused {
     /// The owner's stored record is corrupt. The owner will restore it from the other owners.
     #[error("its record of the key is damaged")]
     DamagedRecord,
-    /// The write is a delayed duplicate from an old epoch. Tombstone GC has closed that epoch, because all of its
-    /// writes are already on the owners' disks.
+    /// The write is refused as a delayed duplicate. Each write carries the cluster epoch in which it was created.
+    /// Tombstone GC has already confirmed that all writes of that epoch are on the owners' disks.
     #[error("the write belongs to an epoch that tombstone GC has closed")]
     Closed,
     #[error("its hints for other nodes have reached their limit")]

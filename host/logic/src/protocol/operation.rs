@@ -31,9 +31,9 @@ pub enum Operation {
     View { key: Key, query: Bytes },
     /// Reads one page of a range or a scan.
     List(Listing),
-    /// Waits for changes of a partition, or reads them.
+    /// A long poll for changed keys in a partition. It waits if there are no changes yet.
     Watch(Box<Poll>),
-    /// Replaces a value of a data type by a state that a read with [`Show::States`] returned.
+    /// A request to overwrite a key's CRDT with an exported state. A read with [`Show::States`] exports such states.
     PutState { key: Key, state: Bytes },
 }
 
@@ -98,7 +98,8 @@ kinds! {
 /// The keys that an operation reads or writes.
 #[derive(Clone, Copy, Debug)]
 pub enum Target<'a> {
-    /// One key, with the value or plugin input that the client sent for it.
+    /// The request addresses one key. The second field is the client's payload, if any: a value, or an operation or
+    /// query for a plugin.
     Key(&'a Key, Option<&'a Bytes>),
     /// Consecutive keys of one partition.
     Span(&'a Span),
@@ -112,7 +113,7 @@ pub struct Access<'a> {
     /// The kind of the operation. An item of a batch counts as a put or a delete.
     pub kind: OperationKind,
     pub keyspace: KeyspaceId,
-    /// `None` if the operation reads a key range.
+    /// The key that the operation accesses. `None` if the operation reads a key range.
     pub key: Option<&'a Key>,
     /// The size of the key plus its value or plugin input. Zero for a key range.
     pub bytes: usize,

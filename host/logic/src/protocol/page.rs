@@ -26,7 +26,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// The range of the sort keys `from..to` under the partition key of `key`. `None`: no upper bound.
+    /// Returns the range of keys that have the same partition key as `key` and a sort key in `from..to`. If `to` is
+    /// `None`, the sort keys have no upper bound.
     #[must_use]
     pub fn of_sort_keys(key: &Key, partition_bits: u8, from: &[u8], to: Option<&[u8]>) -> Self {
         let key = Key { sort_key: Bytes::new(), ..key.clone() };
@@ -122,7 +123,7 @@ pub enum Show {
     Values,
     /// Keys with the metadata of their values: sizes, timestamps and expiry.
     Keys,
-    /// Each distinct partition key, with only its first sort key.
+    /// The range read or scan returns one key per distinct partition key: the one with the first sort key.
     PartitionKeys,
     /// The range read or scan returns only the number of keys.
     Count,
@@ -151,7 +152,7 @@ pub struct Listing {
     pub scans: bool,
 }
 
-/// One key of a page, as the client receives it.
+/// One result of a range read or a scan, as the client receives it: a key with its versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
     pub key: Key,
@@ -201,14 +202,15 @@ pub struct Row {
     pub record: Record,
 }
 
-/// An owner's answer to a [`PageAsk`].
+/// One page of records that an owner returns to the coordinator of a range read or a scan.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
     /// The owner's records that the coordinator lacks, or has in a different version. They are sorted in the direction
     /// of the range read.
     pub rows: Vec<Row>,
-    /// The coordinator's records for which this owner found no identical copy, as indices into [`PageAsk::known`]. The
-    /// owner's copy differs, is absent, or lies beyond the last key that the owner read.
+    /// Indices into [`PageAsk::known`], the request's list of records that the coordinator already has. Each index
+    /// marks a record that this owner can't confirm: its copy differs, is absent, or lies beyond the last key that it
+    /// read.
     pub missing: Vec<u32>,
     /// The position in the key range at which the owner stopped reading this page. `None`: the owner reached the end of
     /// the range.
@@ -264,8 +266,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // Appending a zero byte gives a different partition key. The new storage key must be outside the original
-            // partition key's range: either in another hash bucket, or at or after the end of that range.
+            // The partition key `p` plus a zero byte is a different partition key, so its records must sort outside the
+            // range of `p`. Either the first four bytes of the storage key differ, or it sorts at or after `end`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

@@ -91,11 +91,11 @@ impl Request {
             // An older release may safely ignore `expires_ms`, because the request also carries the same expiry as
             // `ttl_ms`.
             expires_ms: _,
-            // An older release may safely ignore the flag `retried`. A retry always reaches the same owner, which
-            // recognizes the request id.
+            // A request's `retried` flag marks a client's retry. A node on an older release may safely ignore the flag:
+            // a retry always reaches the same owner, which recognizes the request id.
             retried: _,
-            // An older release may safely ignore the connection id. The id only shows which client caused a plugin
-            // failure, and never changes the result.
+            // A node on an older release may safely ignore the request's connection id. The id only attributes plugin
+            // failures to a client, and never changes the reply.
             connection: _,
         } = self;
         operation.level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })

@@ -21,8 +21,8 @@ const HASH_BITS: u32 = 36;
 /// The number of bits that a timestamp takes in a session token. This width suffices until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// The number of low bits that are dropped from the timestamp [`Session::evicted`], so that it fits into 32 bits of a
-/// session token. The remaining resolution is two seconds.
+/// A session token keeps one upper bound on the write timestamps of all keys that it has evicted. This many low bits
+/// are dropped from that bound, so that it fits into 32 bits. The remaining resolution is two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -52,7 +52,8 @@ impl Session {
         self.note(Entry { hash: hash(key), wrote: true, latest: written });
     }
 
-    /// Records the latest timestamp that a read saw, tombstones included.
+    /// Updates the client's session token after a read of `key`, so that later reads return nothing older. `latest` is
+    /// the latest timestamp that the read saw, tombstones included.
     pub fn read(&mut self, key: &Key, latest: Hlc) {
         self.note(Entry { hash: hash(key), wrote: false, latest });
     }
@@ -99,8 +100,8 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // Return `None` if the keyspace's R already suffices. `None` makes the read use R, which is better than a fixed
-        // number because R is adjusted when N changes.
+        // Override the read quorum only if this read needs more replies than the keyspace's R. Otherwise return `None`,
+        // so that the read uses R. Unlike a fixed number, R is adjusted when N changes.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 
@@ -111,7 +112,7 @@ impl Session {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
     }
 
-    /// Encodes the session in at most 196 bytes.
+    /// Encodes the client's session token, in at most 196 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.evicted.to_le_bytes().to_vec();

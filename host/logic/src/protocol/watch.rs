@@ -50,15 +50,15 @@ impl Cursor {
     }
 }
 
-/// How far a watcher has caught up: it may have missed changes after this point.
+/// The point in a partition's history after which a watching client still needs to receive changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Since {
     /// The watcher needs no history, only the changes that happen after its first poll.
     Now,
     /// The watcher needs the whole history, so the owner must send every existing key.
     Ever,
-    /// The watcher has all changes up to this epoch, and may have missed later ones. The epoch is a watermark of
-    /// tombstone GC, so every owner has all writes up to that epoch, and accepts no further ones.
+    /// The watcher has received all changes up to this cluster epoch, and still needs later ones. Tombstone GC has
+    /// confirmed that every owner has all writes up to this epoch. Owners reject any further write from those epochs.
     Watermark(Epoch),
 }
 
@@ -79,18 +79,19 @@ pub struct Source {
 pub struct Pass {
     /// The storage key at which the next page starts.
     pub from: Vec<u8>,
-    /// The position in the owner's list of recently written keys up to which (exclusive) changes are sent. `None`: the
-    /// owner does not use that list, and scans its store for changes instead.
+    /// The exclusive end position, in the owner's log of recently written keys, of the changes being sent to the
+    /// watcher. `None`: the owner scans its store for changes instead of using the log.
     pub upto: Option<u64>,
-    /// How far the watcher will have caught up once it has received the last page of changed keys. This value then
-    /// replaces [`Cursor::since`].
+    /// The new value of [`Cursor::since`] once the watcher has received the last page of changed keys. It is typically
+    /// the cluster epoch up to which the watcher then has all changes.
     pub then: Since,
 }
 
 /// The answer to a [`Poll`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Polled {
-    /// The present state of keys that may have changed. A deleted key has one tombstone, or no version.
+    /// The current state of the watched keys that may have changed since the client's last poll. A deleted key has one
+    /// tombstone, or no version.
     pub changes: Vec<Listed>,
     /// The position that the watcher must send with its next poll.
     pub cursor: Cursor,

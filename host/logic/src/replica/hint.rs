@@ -130,8 +130,8 @@ impl HintId {
     }
 }
 
-/// Runs the hint jobs in order, and returns one outcome per job. Consecutive jobs that store or delete hints share one
-/// commit.
+/// Runs a list of operations on the stored hints in order, and returns one outcome for each. Consecutive operations
+/// that store or delete hints share one commit.
 pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut waiting = Waiting::default();

@@ -55,29 +55,31 @@ struct Candidate {
     fresh: Option<Version>,
 }
 
-/// The state of one record while a group of jobs is merged into it.
+/// The working copy of one record while a group commit merges writes into it.
 struct Slot {
     policy: Policy,
     keyspace: KeyspaceId,
-    /// The index of the first job in the group commit that writes this record.
+    /// The position of this record's first write in the group commit's list of writes.
     first: usize,
     /// The stored versions before the merge, ordered by dot.
     before: Vec<Row>,
-    /// The expiry time (Unix seconds) in the stored record's entry in the index of expiring values. Zero: no entry.
+    /// The time (Unix seconds) under which the expiry index lists this record. Zero: the record is not listed.
     expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     candidates: Vec<Candidate>,
     superseded: Context,
-    /// Whether this group commit marked more of the record's dots as superseded.
+    /// Whether the current group commit has added dots to this record's set of superseded dots.
     superseded_grew: bool,
     changed: bool,
     jobs: Vec<usize>,
-    /// Whether any of the jobs is a client's write, to which the sibling limits apply.
+    /// Whether any write to this record in the group commit comes from a client. The sibling limits apply to such
+    /// writes.
     from_client: bool,
     failed: Option<Refused>,
     /// The stored versions with their values, loaded on first use.
     stored: Option<Vec<Version>>,
-    /// The deduplication entries of the data type operations that this group commit applies to the record.
+    /// New entries that mark CRDT operations on this record as applied, so that retries are recognized. The current
+    /// group commit stores them.
     receipts: Vec<Receipt>,
 }
 
@@ -120,7 +122,8 @@ pub fn merge_writes_shadowed(
     let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
-        // Retry each write alone: some may fit on the full disk. For example, a new key must not block a delete.
+        // A full disk refused the whole group commit. Retry each write alone, because some may fit. For example, a
+        // delete must not fail because it was grouped with an insert.
         stats = MergeStats::default();
         let mut durability = Durability::Os;
         for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
@@ -147,7 +150,8 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     for (i, job) in jobs.iter().enumerate() {
         let key = job.key.engine_key(ports.partition_bits);
         let slot = slots.entry(key).or_insert_with_key(|key| Slot::open(ports, key, i, job));
-        // A keyspace's resolver may change between two write jobs for one record. The merge uses the last job's policy.
+        // The keyspace's conflict resolution policy may change between two writes to one record in a group commit. Use
+        // the last write's policy.
         slot.policy = job.policy;
         outcomes.push(match &job.apply {
             Some(apply) => slot.apply(i, job, apply, ports, &mut collector),
@@ -295,15 +299,16 @@ impl Slot {
         if !job.required_dots.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
-        // A later write has already superseded this version, so its timestamp is irrelevant.
+        // A later write has already superseded the incoming version. Acknowledge the version without checking whether
+        // its timestamp is stale.
         if job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
             self.supersede(&job.superseded);
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
-        // Reject a client's write if another version of the record has an equal or later timestamp. Check this even if
-        // the write is already stored, because it may have arrived earlier by a path without this check, such as a
-        // hint. CRDTs skip the check, because timestamps don't order their states.
+        // Reject a client's write if another version of the record has an equal or later timestamp. Do so even if a
+        // copy of the write is already stored: a hint, for example, may have delivered that copy unchecked. CRDTs skip
+        // the check, because timestamps don't order their states.
         let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
@@ -327,8 +332,8 @@ impl Slot {
         outcome
     }
 
-    /// Returns the highest dot counter that the writing node has used since it last started. Searches both the record
-    /// and the write's causal context.
+    /// Returns the highest dot counter of the writing node's current incarnation for this one key. Searches both the
+    /// key's record and the write's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -345,9 +350,9 @@ impl Slot {
         }
     }
 
-    /// Inserts a version into the record, keeping the versions sorted by dot. If the record already has a version with
-    /// that dot, the later timestamp wins. If `replaces` is set, an existing version that differs is assumed to be
-    /// corrupt, and is always overwritten.
+    /// Inserts a version into the record, keeping the versions sorted by dot. Of two versions with the same dot, the
+    /// one with the later timestamp is kept. If `replaces` is set, the new version wins regardless of timestamps,
+    /// because a differing copy with the same dot is assumed to be corrupt.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -422,7 +427,8 @@ impl Slot {
         self.candidates.iter().map(of).collect()
     }
 
-    /// Returns the metadata of the new record, and appends its digest changes to `deltas`.
+    /// Returns the metadata of the updated `record`. Appends the resulting changes of the anti-entropy digests to
+    /// `deltas`.
     fn meta(&self, key: &[u8], record: &Record, deltas: &mut Vec<Delta>) -> RecordMeta {
         let meta = RecordMeta::of(record);
         digest::difference(key, self.keyspace, &self.before, &meta.rows, deltas);
@@ -438,8 +444,8 @@ impl Slot {
         batch.extend(entries.puts(key));
     }
 
-    /// If the new record deletes the key, returns the size of the previously stored values. Returns zero for an
-    /// overwrite.
+    /// Returns the number of value bytes that a delete turns into garbage: the size of the key's previously stored
+    /// values. Returns zero if `record` still holds a value, because only deletes are counted.
     fn deleted_bytes(&self, record: &Record) -> u64 {
         if record.is_absent(0) { self.before.iter().map(|row| u64::from(row.size)).sum() } else { 0 }
     }
@@ -495,11 +501,12 @@ fn resolve_conflicts(
     stats
 }
 
-/// Calls the resolver. Returns `None` if it is unavailable, fails or returns invalid verdicts; all siblings are then
-/// kept.
+/// Calls the conflict resolver plugin, and returns its verdicts. Returns `None` if the plugin is unavailable, fails or
+/// returns invalid verdicts; all siblings are then kept.
 ///
 /// # Errors
-/// When this node has no capacity to run the resolver. A retry of the writes may succeed.
+/// `Refused::Busy` if this node lacks the capacity to run the plugin now. The conflicting writes may succeed on a
+/// retry.
 fn verdicts(resolve: &dyn Resolve, resolver: ResolverHash, columns: &Columns) -> Result<Option<Vec<Verdict>>, Refused> {
     if resolver == ResolverHash::NONE {
         return Ok(None);

@@ -43,7 +43,7 @@ pub struct Moving {
     pub error: Option<MoveError>,
 }
 
-/// Whether a partition moves to this node or away from it.
+/// The direction of a partition move, as seen from this node: incoming or outgoing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Way {
     /// This node becomes an owner of the partition, and fetches the partition's records.
@@ -96,10 +96,12 @@ pub enum MoveError {
     /// declares a node down.
     #[error("this node has no connection to {0}; it tries again")]
     Unreachable(NodeId),
-    /// The given owner refused anti-entropy for the moving partition, or the connection to that owner broke.
+    /// A partition move failed: the given owner refused the anti-entropy session that transfers the records, or the
+    /// connection to that owner broke.
     #[error("the comparison with {0} was refused or interrupted; this node tries again")]
     Failed(NodeId),
-    /// This node or the given node failed to store some records of the moving partition.
+    /// A partition move is incomplete, because its receiver failed to store some records. The field is the other node
+    /// in the transfer.
     #[error("some records were not taken by {0} or this node: a disk is full or fails, or a clock is wrong")]
     Partial(NodeId),
     /// The other node resolves conflicts with another version of the plugin.
@@ -144,8 +146,8 @@ fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     Ok(MoveOutcome::Surveyed(held.into_iter().collect()))
 }
 
-/// Whether the records of `keyspace` are deleted when this node drops a partition. If `only` is `None`, the records of
-/// all keyspaces are deleted.
+/// Whether the records of `keyspace` are deleted when this node drops a partition. The filter `only` restricts the
+/// deletion to some keyspaces; `None` selects all keyspaces.
 fn is_dropped(ports: Ports<'_>, keyspace: Option<KeyspaceId>, only: Option<&KeyspaceFilter>) -> bool {
     let Some(KeyspaceFilter { below, keyspaces }) = only else { return true };
     let copies = keyspace.filter(|id| keyspaces.contains(id)).and_then(|id| ports.digests.copies(id));
@@ -194,8 +196,9 @@ fn drop_part(
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     if only.is_none() {
-        // Delete the marker of tombstone GC's progress with the first batch. Otherwise GC would treat a partly deleted
-        // partition as already purged.
+        // This node is deleting the whole partition, in batches. Delete the partition's tombstone GC progress in the
+        // first batch. Otherwise GC would skip the tombstones left in a partly deleted partition, taking them as
+        // already purged.
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
@@ -203,8 +206,8 @@ fn drop_part(
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
-    // Deleting a record normally subtracts its hash from the partition's digests. That is impossible for a corrupt
-    // record, so reset the digests to zero now that the records are deleted.
+    // All records to drop from this partition are now deleted, so reset their anti-entropy digests to zero. Each
+    // deletion subtracts the record's hash from the digests, but a corrupt record's hash can't be subtracted.
     let left = reset_deltas(ports, partition, |keyspace| is_dropped(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;
@@ -216,8 +219,8 @@ fn drop_part(
     })
 }
 
-/// Deletes a batch of a partition's remaining entries in the tombstone index and the expiry index. A key may have had
-/// several entries. Returns true if more may remain.
+/// Deletes a batch of the entries that a dropped partition has left in the tombstone index and the expiry index.
+/// Entries can outlive the records, because one key may have had several. Returns true if more may remain.
 fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
     let mut batch = Vec::new();
     let spans = [tombstones::entries_span(partition, Epoch(u64::MAX - 1)), expiry::entries_span(partition, u64::MAX)];
@@ -245,8 +248,9 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // The dot allocator normally increments the highest dot counter in a key's record. That is unsafe after deleting
-    // records: another owner may send back an outdated copy, and incrementing its counter could reuse a dot.
+    // Tell the dot allocator that records are being removed from this node. It can then no longer just increment the
+    // highest counter in a key's record: another owner may send back an outdated copy, and incrementing that could
+    // reuse a dot.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);

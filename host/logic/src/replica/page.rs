@@ -58,7 +58,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
         if let Err(error) = done {
             return (PageOutcome::Refused(refusal(&error)), None);
         }
-        // Keyspaces are interleaved in each bucket. Seek past the records of other keyspaces.
+        // The store sorts records by hash bucket first and by keyspace second, so one keyspace's records are not
+        // contiguous. Seek past the records of other keyspaces.
         match elsewhere.and_then(|met| next_place(ports, span, &met)) {
             Some(next) if next > at => at = next,
             _ => break,
@@ -80,8 +81,8 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// The fingerprints of the records that the coordinator already has, each with its index in the coordinator's list.
-    /// A fingerprint is removed when this owner finds the matching record in its store.
+    /// The fingerprints of the records that the coordinator of the range read already has, each mapped to its index in
+    /// the request. A fingerprint is removed when this owner finds the matching record in its store.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,

@@ -1,4 +1,4 @@
-//! The dependencies of a disk job: the store, its indexes, and the plugins.
+//! Bundles what a node needs to read and write its local records: the store, its indexes, and the plugins.
 
 use crate::index::digest::Digests;
 use crate::index::dots::DotAllocator;

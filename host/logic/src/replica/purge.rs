@@ -153,8 +153,8 @@ impl Part<'_> {
         Ok(keys)
     }
 
-    /// Purges the records that the tombstone index and the expiry index list. Returns the key after which the next job
-    /// resumes.
+    /// Purges one batch of tombstones and expired values, found through the tombstone index and the expiry index.
+    /// Returns the key after which the next batch starts.
     fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
         let keys = self.due_entries()?;
         let (mut bytes, mut last, mut more) = (0, None, keys.len() == PART_MAX);
@@ -179,8 +179,9 @@ impl Part<'_> {
         Ok(last.filter(|_| more))
     }
 
-    /// Scans the next batch of the partition's records. Purges those that are old enough, and adds index entries for
-    /// those that can be purged later. Returns the key after which the next job resumes.
+    /// Scans one batch of the partition's records, and purges the tombstones and expired values that are old enough.
+    /// Adds those that must wait to the tombstone index or the expiry index. Returns the key after which the next batch
+    /// starts.
     fn purge_by_scan(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
@@ -199,10 +200,11 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
-    /// Adds the deletion of a record to the batch, if the keyspace's purge rule allows it.
+    /// Adds the deletion of a record to the batch, if tombstone GC may purge the record now.
     ///
-    /// If the record can only be purged later, returns the index entries by which a later purge will find it. Returns
-    /// `None` if the record is damaged, or if its keyspace has no anti-entropy digests yet.
+    /// Returns the entries that the record needs in the tombstone index and the expiry index, so that a later purge
+    /// finds it. They are empty if the record is purged now or must be kept. Returns `None` if the record is damaged,
+    /// or if the anti-entropy digests that a purge must update don't exist yet.
     fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Option<PurgeEntries> {
         let keyspace = Key::from_engine_key(engine_key).map(|key| key.keyspace);
         let Some((keyspace, rule)) = keyspace.and_then(|id| Some((id, *self.purge.rules.get(&id)?))) else {

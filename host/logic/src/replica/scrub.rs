@@ -88,8 +88,8 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// Returns the store change that deletes scrub's markers for a dropped partition. Each marker names a record that scrub
-/// has restored, but has not yet compared with the other owners' copies.
+/// Returns the store change that deletes scrub's markers for a dropped partition. Scrub sets a marker when it replaces
+/// a damaged record, and clears it after anti-entropy has checked the replacement.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }

@@ -54,8 +54,8 @@ pub fn sample(
             if keyspace_of(prefix) == keyspace {
                 found.extend(Key::from_engine_key(key).map(|key| (key, Bytes::copy_from_slice(value))));
             }
-            // Stop this scan after one record and seek onwards, so that the sampled records come from many hash
-            // buckets.
+            // Take at most one record per seek, so that the sample of the keyspace covers many hash buckets. The outer
+            // loop seeks to the next bucket.
             ControlFlow::Break(())
         })?;
     }

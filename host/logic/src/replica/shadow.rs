@@ -24,7 +24,8 @@ mod typed;
 /// The maximum number of example conflicts that are kept per keyspace when a candidate plugin is tested. The oldest
 /// examples are evicted.
 pub const SAMPLES_MAX: usize = 16;
-/// The maximum number of example conflicts that are kept for all keyspaces together.
+/// The maximum number of conflicts that plugin test reports keep as examples of differing results, for all keyspaces
+/// together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
 /// The maximum number of versions that the test report of a candidate resolver shows for one example conflict.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
@@ -47,7 +48,7 @@ enum Resolved {
     Metadata { keys: Vec<Key>, conflicts: Columns, verdicts: Vec<Verdict> },
     /// A conflict that the resolver merged from the siblings' values, during a write or a read.
     Values { key: Key, siblings: Siblings, merged: Merged },
-    /// An operation or a query on a data type.
+    /// An operation or a query that the keyspace's CRDT plugin has run.
     DataType { key: Key, called: Called },
 }
 
@@ -72,9 +73,9 @@ pub struct Sample {
     /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. A version has priority if the active resolver and
     /// the candidate resolver disagree on it.
     pub versions: Vec<SampleVersion>,
-    /// The number of versions in the conflict, including those that this example omits.
+    /// The total number of versions in the conflict. The test report may list only some of them.
     pub versions_all: usize,
-    /// The merged value, if the active resolver produced one.
+    /// The merged value, if the keyspace's current conflict resolver produced one.
     pub active: Option<SampleValue>,
     /// The merged value, if the candidate resolver under test produced one.
     pub candidate: Option<SampleValue>,
@@ -93,13 +94,13 @@ pub struct SampleVersion {
     pub tombstone: bool,
     /// Hash of the value.
     pub digest: u64,
-    /// Whether the active resolver keeps this version.
+    /// Whether the keyspace's current conflict resolver keeps this sibling.
     pub active: bool,
     /// Whether the candidate resolver under test would keep this version.
     pub candidate: bool,
 }
 
-/// An excerpt of a merged value.
+/// The size and the first bytes of a value that a resolver merged from siblings, as shown in a plugin test report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SampleValue {
     /// The size of the merged value before truncation, in bytes.
@@ -119,8 +120,8 @@ fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> 
 pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// The recorded calls to value resolvers and data types, one per conflict. Candidate plugins repeat these calls as
-    /// a test.
+    /// The recorded calls to CRDT plugins and to resolvers that merge values, one entry per call. The proposed
+    /// replacement plugin repeats each call as a test.
     by_value: Vec<Trial>,
 }
 
@@ -329,7 +330,7 @@ impl Sample {
         Self { active: value(active), candidate: value(candidate), ..sample }
     }
 
-    /// An example conflict for `key`, with no versions or values yet.
+    /// Creates an empty test report entry for a conflict on `key`. The caller fills in the versions and values.
     fn of(key: &Key) -> Self {
         // Copy the key, because a slice would keep the whole message buffer alive.
         let copied = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
@@ -345,7 +346,8 @@ impl SampleValue {
     }
 }
 
-/// The results of testing candidate plugins against active plugins since this process started, by keyspace.
+/// The results of shadow tests since this process started, by keyspace. A shadow test runs a proposed plugin on the
+/// same inputs as the keyspace's current plugin, and compares their results.
 #[derive(Clone, Debug, Default)]
 pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
 
@@ -408,7 +410,7 @@ impl TrialLog {
         self.evict_samples();
     }
 
-    /// Counts the conflicts of `trial` as skipped: the candidate plugin was not tested on them.
+    /// Counts a batch of recorded conflicts, `trial`, as skipped: the plugin under test was never run on them.
     pub fn record_dropped(&mut self, trial: &Trial) {
         if let Some(report) = self.report(trial) {
             report.stats.dropped += trial.conflicts();

@@ -39,12 +39,12 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The next action that the caller must perform for a [`Session`].
+/// The next action that the caller must perform to drive an anti-entropy [`Session`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SyncAction {
     /// Send this request to the peer, then call [`Session::answered`].
     Ask(SyncAsk),
-    /// Read from the local store, then call [`Session::found`].
+    /// Read the given anti-entropy digests or records from the local store, then pass them to [`Session::found`].
     Work(Work),
     /// Merge these records into the local store, then call [`Session::merged`].
     Merge(Vec<(Key, Record)>),
@@ -69,7 +69,7 @@ pub enum End {
     /// The peer refused a request.
     Refused(SyncRefused),
     /// This node can't compute its anti-entropy digests. Either a read of the local store failed, or the store has
-    /// records that are newer than the epochs that the session compares.
+    /// records from a later cluster epoch than the one that the session takes as current.
     Unready,
     /// An answer did not match its request.
     InvalidAnswer,
@@ -88,7 +88,7 @@ impl End {
 /// Counters of one anti-entropy session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SessionStats {
-    /// The number of round trips between the two owners.
+    /// The number of round trips to the peer in this anti-entropy session.
     pub steps: u32,
     /// The approximate number of bytes sent and received.
     pub bytes: u64,
@@ -107,7 +107,7 @@ pub struct Session {
     plugin_hash: u64,
     nonce: u64,
     steps_max: u32,
-    /// This node's bucket digests. The session keeps them while it waits for the peer to compare the root digests.
+    /// This node's anti-entropy digests, one per hash bucket. They are kept while the peer compares the root digests.
     local_digests: BucketDigests,
     /// The hash buckets that differ and have records on both owners. Anti-entropy splits each into slices, and compares
     /// the slices' digests.
@@ -126,22 +126,22 @@ pub struct Session {
     wants: Vec<Prints>,
     /// The storage key up to which the peer has delivered the records that this node requested.
     received_upto: Bytes,
-    /// Whether the peer has truncated an answer at the message size limit. The omitted records are the results of
-    /// merging this node's records into the peer's copies.
+    /// Whether the anti-entropy peer has left merged records out of an answer, to fit the message size limit. The peer
+    /// merges the records that this node sends, and normally returns each result that differs from what was sent.
     truncated: bool,
-    /// How many times anti-entropy has queued each hash bucket again. A bucket is queued again if a record changes on
-    /// the peer before this node has fetched the record.
+    /// The number of repeated anti-entropy comparisons, per hash bucket. A bucket is compared again if one of its
+    /// records changes on the peer before this node has fetched it.
     replaced: BTreeMap<u16, u8>,
     /// The cluster has 2^`partition_bits` partitions. Needed to compute the storage keys of records.
     partition_bits: u8,
     stats: SessionStats,
-    /// Whether this session only sends records, and merges none from the peer.
+    /// Whether this anti-entropy session only sends records, and merges none from the peer.
     push_only: bool,
     /// The number of versions from this node that the peer failed to store.
     missed: usize,
     /// The number of versions from the peer that this node failed to write to its disk.
     refused: usize,
-    /// The number of versions in the peer's last answer.
+    /// The number of versions that the anti-entropy peer sent in its last answer.
     offered: usize,
     /// The number of times in a row that the local disk refused every record in an answer from the peer.
     failed_merges: u32,
@@ -157,7 +157,7 @@ enum Way {
 /// the buckets in `push`, and then fetches the buckets in `pull`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Bulk {
-    /// Buckets to send, in ascending order.
+    /// The hash buckets whose records this node must send to the anti-entropy peer, in ascending order.
     push: VecDeque<u16>,
     /// Buckets to fetch, in ascending order.
     pull: VecDeque<u16>,
@@ -166,15 +166,16 @@ struct Bulk {
 }
 
 impl Bulk {
-    /// Returns the hash buckets that the next request transfers whole, and whether this node sends or fetches them.
+    /// Returns the hash buckets for the next anti-entropy request, and whether this node sends or fetches them. Their
+    /// records are transferred without being compared.
     fn page(&self) -> Option<(Way, Vec<u16>)> {
         let (way, queue) = if self.push.is_empty() { (Way::Pull, &self.pull) } else { (Way::Push, &self.push) };
         let buckets: Vec<u16> = queue.iter().take(PAGE_BUCKETS).copied().collect();
         (!buckets.is_empty()).then_some((way, buckets))
     }
 
-    /// Removes the fully transferred buckets from the push or pull queue. If `more` is set, the transfer resumes after
-    /// the storage key `next`.
+    /// Removes the hash buckets that anti-entropy has fully transferred from the queue for direction `way`. If `more`
+    /// is set, the next request resumes after the storage key `next`.
     fn advance(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
@@ -185,7 +186,8 @@ impl Bulk {
     }
 }
 
-/// The maximum number of buckets that one request compares or transfers. The size limit may allow fewer.
+/// The maximum number of hash buckets that one anti-entropy request compares or transfers. The message size limit may
+/// allow fewer.
 const PAGE_BUCKETS: usize = 64;
 /// The approximate maximum number of records that one anti-entropy request asks for. More records would not fit into
 /// the peer's answer.
@@ -261,14 +263,15 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // A partition move is incomplete only if the new owner failed to store records. Failed writes on a previous
-            // owner are tolerated, because its disk may stay full until the move completes.
+            // Report a partition move as incomplete only if the new owner failed to store records. Ignore records that
+            // a previous owner failed to merge back: its disk may stay full until the move lets it delete the
+            // partition.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
         }
-        // End the session if fewer than two of its allowed requests remain. Finding differences takes one request, and
-        // repairing them takes another.
+        // An anti-entropy session may send at most `steps_max` requests. End it if fewer than two remain: finding
+        // differences takes one request, and repairing them takes another.
         if !self.push_only && self.stats.steps + 2 > self.steps_max {
             return SyncAction::Done(End::StepLimit);
         }
@@ -296,7 +299,7 @@ impl Session {
         }
     }
 
-    /// Continues the session with the result of [`SyncAction::Work`].
+    /// Continues the anti-entropy session with the digests or records that the caller has read from the local store.
     pub fn found(&mut self, found: Found) -> SyncAction {
         let Self { range, nonce, plugin_hash, .. } = *self;
         match found {
@@ -333,7 +336,7 @@ impl Session {
         }
     }
 
-    /// Continues the session with the peer's answer to `asked`, the last request.
+    /// Continues the anti-entropy session with the peer's answer to `asked`, the last request.
     pub fn answered(&mut self, asked: &SyncAsk, answer: SyncAnswer) -> SyncAction {
         self.stats.bytes += answer.bytes() as u64;
         match (asked, answer) {
@@ -392,8 +395,9 @@ impl Session {
     /// Plans which records to hand over to the peer. `lists` holds the fingerprints of the records that the peer
     /// already has, one list per hash bucket.
     ///
-    /// The peer truncates lists to fit its answer into one message. If the first list is truncated, it is too long for
-    /// any message, so this node sends that whole bucket. Any other truncated list is requested again.
+    /// The peer truncates lists to fit its answer into one message. A truncated list is normally requested again. But
+    /// the first list had the whole message to itself, so it can never fit. If it is truncated, this node sends its
+    /// whole bucket.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -429,9 +433,9 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the received `records` from `wants`, which lists the records that this node still lacks, one list per
-    /// hash bucket. The last request asked for the first `asked` of these lists. The peer answered up to the storage
-    /// key `next`.
+    /// Removes the `records` that the anti-entropy peer has sent from `wants`, the per-bucket lists of records still to
+    /// fetch. The last request covered the first `asked` lists, which are now removed. If `more` is set, the answer
+    /// stopped at the storage key `next`, so the lists from that key's bucket onwards stay.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -445,9 +449,9 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // The peer does not send a requested record if the record has changed since the comparison. Normally the next
-        // session picks it up. In two cases, compare the record's bucket again in this session: if the partition is
-        // moving, since a move needs every record, and if the peer has truncated an answer.
+        // The peer omits a requested record if the record has changed since the comparison. The next anti-entropy
+        // session normally repairs it. But compare its bucket again now if the partition is moving, because a move
+        // needs every record. Also do so if the peer has left records out of a full answer.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {
@@ -481,8 +485,8 @@ impl Session {
         SyncAction::Merge(records)
     }
 
-    /// Continues the session after [`SyncAction::Merge`]. `missed` is the number of received versions that this node
-    /// failed to store. The next session repairs them.
+    /// Continues the anti-entropy session after the caller has merged the peer's records into the local store. `missed`
+    /// is the number of received versions that this node failed to store. The next session repairs them.
     pub fn merged(&mut self, missed: usize) -> SyncAction {
         self.refused += missed;
         self.failed_merges = if missed < self.offered { 0 } else { self.failed_merges + u32::from(missed > 0) };

@@ -15,7 +15,8 @@ use std::sync::Arc;
 pub struct Chosen {
     /// The storage engine to open, with its directory and its settings.
     pub options: Options,
-    /// The adapters in front of the engine.
+    /// The plugins that encode values on their way to the storage engine, for example by compressing or encrypting
+    /// them.
     pub adapters: Adapters,
     /// The adapters that transform values, for metrics.
     pub values: Vec<Arc<ValueAdapter>>,
@@ -138,8 +139,9 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     Ok(engines)
 }
 
-/// Loads the extra storage adapters that are needed to read existing values. `forms` lists the encodings of those
-/// values, and `chain` holds the adapters that are already loaded.
+/// Loads the plugins in `storage.previous_adapters` that are needed to decode existing values, for example to decrypt
+/// them. `forms` lists the encodings of the stored values. `chain` holds the value-encoding plugins that are already
+/// loaded.
 fn earlier(
     sandbox: &Sandbox,
     storage: &Storage,
@@ -187,7 +189,8 @@ pub fn engine_of(defaults: Options, opened: &OpenedAdapter) -> anyhow::Result<Op
     Ok(Some(Options { engine, components, ..defaults }))
 }
 
-/// Overrides `defaults` with the engine and the tuning that a storage adapter has selected.
+/// Returns `defaults`, overridden with the storage engine and the tuning settings that a storage plugin has requested
+/// in `plan`.
 fn planned(defaults: Options, plan: &StoragePlan) -> anyhow::Result<Options> {
     let Tuning { cache_bytes, memtable_bytes, separate_values_from, compression, workers } = plan.tuning;
     Ok(Options {

@@ -54,23 +54,23 @@ pub struct Purge {
 /// The result of a disk job of tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GcOutcome {
-    /// The epoch and timestamp up to which each partition's tombstones were purged. An unlisted partition was never
-    /// purged.
+    /// The progress of tombstone GC in each partition. A tombstone was purged only if both its epoch and its timestamp
+    /// are within the partition's watermark. An unlisted partition was never purged.
     Watermarks(Vec<(PartitionId, Watermark)>),
     /// No hint of the requested epoch or earlier is stored.
     Drained {
         /// The earliest timestamp among the hints that are still stored.
         least: Option<Hlc>,
     },
-    /// This node still stores an undelivered hint from the epoch that tombstone GC asked about, or from an earlier one.
-    /// The field is the owner that the hint is addressed to.
+    /// Tombstone GC's check for old hints found one that this node has not delivered yet. The field is the owner that
+    /// the hint is addressed to.
     HintPending(NodeId),
     Flushed,
     Purged {
         /// The number of tombstone records that this disk job removed.
         removed: u64,
-        /// The key after which the purge resumes. `None`: the purge is complete, and its completion is recorded on
-        /// disk.
+        /// The key after which the purge of tombstones and expired values resumes. `None`: the partition's purge is
+        /// complete, and its completion is recorded on disk.
         next: Option<Bytes>,
     },
     /// The store returned an error. Nothing was changed.

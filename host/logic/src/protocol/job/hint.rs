@@ -81,7 +81,7 @@ pub enum HintOutcome {
         /// The hints in the scanned range that can't be decoded.
         damaged: Vec<HintId>,
     },
-    /// The job has deleted a batch of the hints that were stored for one owner.
+    /// The result of a request to delete all hints for one owner: the store has deleted one batch of them.
     Forgotten {
         /// Whether the store may still hold more hints for the owner.
         more: bool,

@@ -35,7 +35,7 @@ pub enum Job {
     Read(ReadJob),
     /// Reads one page of records for a range or a scan.
     List(ListJob),
-    /// Calls the plugin of a keyspace for a client's read.
+    /// A job that runs a keyspace's plugin to answer a client's read: it merges siblings, or queries a CRDT.
     Plugin(PluginJob),
     /// Stores, loads or removes hints.
     Hint(HintJob),
@@ -45,7 +45,7 @@ pub enum Job {
     Scrub(ScrubJob),
     /// Fsyncs, lists or removes local data for a partition that moves between nodes.
     Move(MoveJob),
-    /// For tombstone GC: checks that no old hints are left, or purges tombstones.
+    /// A job that runs one step of tombstone GC, such as checking for undelivered hints or purging tombstones.
     Gc(GcJob),
 }
 
@@ -53,16 +53,18 @@ pub enum Job {
 /// overlap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Queue {
-    /// The job joins the writer thread's next group commit. Jobs on hints run in the order in which they were queued.
+    /// The queue for record writes and hint operations, which join the writer thread's next group commit. Hint
+    /// operations run in the order in which they were queued.
     Commit,
-    /// The job runs on the writer thread, between two group commits. All writes and hint jobs that were queued earlier
-    /// finish first.
+    /// The queue for disk operations that run on the writer thread, between two group commits. Record writes and hint
+    /// operations that were queued earlier finish first.
     Maintenance,
-    /// The job runs on a reader thread, and a client waits for the result.
+    /// The queue for store reads that a client waits for. They run on a reader thread.
     Read,
-    /// The job runs on the low-priority reader thread, so that it never delays a client's read.
+    /// The queue for background reads of the store. They run on a low-priority thread, so they never delay a client's
+    /// read.
     Background,
-    /// The job runs on the thread that calls plugins for clients' reads.
+    /// The queue for the plugin calls that clients' reads need. These calls have their own thread.
     Plugin,
 }
 
@@ -87,9 +89,11 @@ pub enum Outcome {
 pub struct Done {
     pub job: JobId,
     pub outcome: Outcome,
-    /// The keys whose visible state the job may have changed. The node notifies their watchers.
+    /// The keys whose visible state this disk operation may have changed. The node notifies the clients that watch
+    /// them.
     pub changed: Vec<Key>,
-    /// A key whose stored record failed its checksum during the job. The node restores it from other owners.
+    /// A key whose stored record failed its checksum during this disk operation. The node restores the record from
+    /// other owners.
     pub damaged: Option<Key>,
 }
 
@@ -122,8 +126,8 @@ impl Job {
                 ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
             },
             Self::Move(job) => match job.work {
-                // Run these scans in the background, where they can't delay writes. After a large delete, the storage
-                // engine can be slow to find the next record.
+                // Listing the stored partitions and checking free space run in the background, where they can't delay
+                // writes. After a large delete, the storage engine can be slow to find the next record.
                 MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
@@ -146,12 +150,12 @@ impl Job {
         Done { job, outcome, changed, damaged }
     }
 
-    /// The keys whose values the job may have changed. The `match` lists every kind of job, so that the compiler flags
-    /// a new kind.
+    /// Returns the keys whose values this disk operation may have changed. The `match` lists every kind of `Job`, so
+    /// that the compiler flags a new kind.
     fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
         match self {
             Self::Write(job) => {
-                // A write for which the store reported an error may still be visible to readers.
+                // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
                 let is_stored = matches!(outcome, Outcome::Written(written) if written.is_stored());
                 (is_stored || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
             }
@@ -160,8 +164,8 @@ impl Job {
                 ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
             },
             Self::Move(job) => match job.work {
-                // Report no changed keys for a dropped partition or keyspace. The watches on those keys ended before
-                // this job ran.
+                // Report no changed keys when deleting the data of a dropped partition or keyspace. Clients' watches on
+                // those keys have already ended.
                 MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
                 MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
             },

@@ -1,4 +1,4 @@
-//! Jobs for partitions that move to or from this node, and for dropped keyspaces.
+//! Defines the store operations, such as fsyncs and deletions, for moving partitions and dropped keyspaces.
 
 use super::JobId;
 use crate::model::id::{KeyspaceId, PartitionId};
@@ -44,15 +44,15 @@ pub enum MoveWork {
 /// factor: a node may be an owner for N = 5, but not for N = 3.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceFilter {
-    /// Remove a keyspace's records only if its replication factor is below this value. This protects a keyspace whose
-    /// factor was raised after the removal was planned.
+    /// The lowest replication factor at which this node keeps a keyspace's records when it drops the partition. This
+    /// protects a keyspace whose factor was raised after the drop was planned.
     pub below: u8,
     /// The keyspaces whose records this node may delete, because the current owners are known to have copies. Other
     /// keyspaces are kept: if a keyspace's replication factor was just lowered, this node may still have the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 
-/// The result of a disk job for a moving partition or a dropped keyspace.
+/// The result of a store operation, such as an fsync or a deletion, for a moving partition or a dropped keyspace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveOutcome {
     Flushed,

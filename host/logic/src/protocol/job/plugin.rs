@@ -20,10 +20,10 @@ pub struct PluginJob {
     pub until: MonoUs,
 }
 
-/// What a plugin is called with for a client's read.
+/// The arguments of a plugin call that merges or queries a key's values for a client's read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PluginInput {
-    /// A client's query on a CRDT value, whose states are merged first.
+    /// A client's query on a CRDT. The replicas' states are merged, and the query runs on the result.
     View {
         /// The CRDT states that the read quorum returned, at least one.
         states: Vec<Bytes>,
@@ -35,12 +35,13 @@ pub enum PluginInput {
     Join(Vec<Bytes>),
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
-    /// One plugin input for each key of a range or a scan that needs the plugin.
+    /// A batch of calls to the keyspace's plugin for a range read or a scan, one call per key. Keys that need no merge
+    /// or query are left out.
     Many(Vec<PluginInput>),
 }
 
 impl PluginInput {
-    /// The total size of the states or values in the input.
+    /// Returns the total size in bytes of the CRDT states or sibling values that this call passes to the plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = match self {
@@ -77,7 +78,7 @@ impl PluginInput {
 pub enum PluginOutput {
     /// The data type's answer to a client's query.
     View(Result<Bytes, TypeError>),
-    /// The resolver's merge of the siblings.
+    /// The result of merging a key's siblings with the keyspace's conflict resolver plugin.
     Merge(Result<Merged, ResolveError>),
     /// One plugin output for each key of a range or a scan, in the order of the inputs.
     Many(Vec<PluginOutput>),

@@ -1,4 +1,4 @@
-//! Jobs that write or read the records of this node.
+//! Defines the requests that a node's state machine sends to its local store to write or read records.
 
 use super::JobId;
 use crate::index::receipt::ReceiptId;
@@ -21,23 +21,22 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// Asks the job to allocate a dot for the new version. Holds the current hybrid logical clock, which the dot
-    /// allocator ([`crate::index::dots`]) needs.
+    /// If set, the local store allocates a dot for the new version. The number is a current reading of the hybrid
+    /// logical clock, which the dot allocator ([`crate::index::dots`]) needs.
     pub allocate_dot: Option<u64>,
     /// Whether to reject the write if the stored version is newer. This applies to clients' writes, and never to
     /// repairs.
     pub fresh: bool,
-    /// The durability that must be reached before the job is done.
+    /// How durable the write must be before it is acknowledged, such as whether it needs an fsync.
     pub durability: Durability,
     /// The conflict resolution policy of the keyspace.
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// The write is applied only if the versions with these dots are already stored.
+    /// The dots of sibling versions that the store must already hold before it applies this write.
     ///
-    /// These versions are siblings of the written one, and together they replace the old versions that the write's
-    /// causal context deletes. Deleting the old versions is safe only once all of these siblings are stored. Empty if
-    /// the written version alone replaces the old versions.
+    /// The write's causal context deletes older versions. That is safe only once all siblings that replace them are
+    /// stored. Empty if this write alone replaces the older versions.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -46,7 +45,7 @@ pub struct WriteJob {
 }
 
 impl WriteJob {
-    /// Whether the job stores a tombstone.
+    /// Whether this write is a delete, which stores a tombstone.
     #[must_use]
     pub fn is_delete(&self) -> bool {
         self.apply.as_ref().map_or(self.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
@@ -67,8 +66,9 @@ pub struct Apply {
     pub wall_ms: u64,
     /// Neither the request nor the keyspace sets a lifetime, so an existing value keeps its expiry.
     pub keeps_expiry: bool,
-    /// Whether to store the creation time in a new CRDT value. A delete uses that time to decide which values it
-    /// removes ([`crate::model::lineage`]). True once all members can read values that include the time.
+    /// Whether a newly created CRDT value stores its creation time. A delete then also removes concurrent states of the
+    /// key that were created before it ([`crate::model::lineage`]). True once all members can read values that include
+    /// the time.
     pub with_lineage: bool,
 }
 
@@ -80,17 +80,17 @@ impl Apply {
     }
 }
 
-/// What a write job does to the state of a CRDT.
+/// The kinds of write to a key that holds a CRDT.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplyAction {
     /// Apply this client operation to the CRDT state.
     Operate(Bytes),
     /// Delete the value, so that the next operation starts from an empty state.
     Delete,
-    /// Delete the CRDT value, and store the given CRDT state instead.
+    /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
     Replace(Bytes),
-    /// Replicate the existing CRDT state again. An earlier attempt applied the operation under this dot, but may have
-    /// missed its quorum.
+    /// A retried CRDT operation, which only replicates the existing state again. The field is the dot of the earlier
+    /// attempt, which was applied but may have missed its quorum.
     Rewrite(Dot),
     /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
     Dedup,
@@ -129,6 +129,7 @@ pub struct ListJob {
 pub struct CompareJob {
     pub job: JobId,
     pub work: Work,
-    /// The approximate size limit of the result, which must fit into one message to the other owner.
+    /// The approximate maximum size of the digests or records to read. They must fit into one message to the
+    /// anti-entropy peer.
     pub bytes_max: usize,
 }

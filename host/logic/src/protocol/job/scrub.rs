@@ -20,10 +20,11 @@ pub enum ScrubWork {
     /// mismatch, so a `Check` must confirm each mismatch.
     Scan {
         partition: PartitionId,
-        /// The hash bucket of the partition at which the scan starts.
+        /// The first hash bucket to scan within the partition.
         bucket: u16,
     },
-    /// Verify the records of one hash bucket while no write runs, and correct the bucket's stored digests.
+    /// A request to verify the records of one hash bucket, and to correct the bucket's stored digests. The node's
+    /// writes wait until the check ends.
     Check { partition: PartitionId, bucket: u16 },
     /// Replace a damaged record with the other owners' copy.
     Restore {
@@ -31,8 +32,8 @@ pub enum ScrubWork {
         /// The merge of the other owners' records of the key. Empty if no other owner has the key.
         record: Record,
     },
-    /// Record on disk that anti-entropy has compared these restored records with the other owners. The node then need
-    /// not repeat the comparison after a restart.
+    /// A request to mark these keys' records as trusted on disk. Scrub has repaired them, and anti-entropy has since
+    /// compared them with the other owners. The mark saves repeating the comparison after a restart.
     Trust { keys: Vec<Key> },
 }
 
@@ -66,7 +67,8 @@ pub struct Scanned {
     pub suspects: Vec<u16>,
 }
 
-/// The result of verifying one hash bucket of a partition while no write runs.
+/// The result of checking one hash bucket's records against their checksums and digests. The node's writes wait during
+/// this check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checked {
     /// The number of records checked.

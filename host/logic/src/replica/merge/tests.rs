@@ -81,7 +81,8 @@ fn a_client_write_with_a_stale_timestamp_is_rejected() {
         assert_eq!(outcomes, [WriteOutcome::StaleTimestamp { latest: Hlc(10) }]);
         assert_eq!(stats.written, 0);
     }
-    // Stale timestamps are also rejected within one group commit: the second write is older than the first.
+    // Two client writes to one key share a group commit. The second has an older timestamp than the first, so it must
+    // be rejected as stale.
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[put("k", 2, 20), put("k", 1, 15)]);
     assert_eq!(outcomes, [WriteOutcome::Stored, WriteOutcome::StaleTimestamp { latest: Hlc(20) }]);
     assert_eq!(versions_of(&disk, "k").len(), 1);
@@ -121,7 +122,7 @@ fn a_duplicate_write_is_made_as_durable_as_requested() {
         disk.lose_power();
         assert_eq!(versions_of(&disk, "k")[0].written, Hlc(10));
     }
-    // With the durability level `os`, a duplicate version needs neither a write nor an fsync.
+    // Write an already stored version again, without asking for an fsync. The store must neither write nor fsync.
     commit_group(&disk, FakeResolver::Work, &[weak(put("k", 1, 10))]);
     assert_eq!((disk.stats().batches, disk.stats().fsyncs), (1, 0));
 }

@@ -18,17 +18,18 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// The current value of a data type's key, before a write is applied.
+/// The current value of a key that holds a CRDT, before a write is applied.
 struct Base {
     /// The key's CRDT states that are neither deleted nor expired.
     states: Vec<Bytes>,
-    /// Two timestamps that the updated CRDT state inherits. One is the value's creation time. The other is the delete
-    /// cutoff: states created before it count as deleted.
+    /// Two timestamps to copy from the key's current CRDT states into the updated state: when the value was created,
+    /// and the cutoff set by the latest delete or expiry. A value created before the cutoff counts as deleted.
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// The cutoff time to store if this write deletes the CRDT value. Every state that was created before the cutoff
-    /// counts as deleted, even if a concurrent operation has updated that state.
+    /// The timestamp to store in the tombstone if this write deletes the CRDT. Each CRDT state records when its value
+    /// was created. States with an earlier creation time count as deleted, even if a concurrent operation has updated
+    /// them.
     cutoff_all: Hlc,
 }
 
@@ -86,8 +87,9 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // An earlier error, such as a failed read, makes all writes to this record fail. Return `Stored` only as a
-            // placeholder: `merge_group` later replaces it with the error.
+            // An earlier error, such as a failed read, fails all writes to this record in the group commit. The
+            // `Stored` returned here never reaches the client: it is overwritten with that error before the commit
+            // returns.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -176,8 +178,8 @@ impl Slot {
                 })?;
                 Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
             }
-            // This CRDT write is a retry, and the value was deleted or has expired since the first attempt. So write a
-            // tombstone.
+            // A retried CRDT write only replicates the key's current state again. The value was deleted or has expired
+            // since the first attempt, so that state is a tombstone.
             ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
             ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
                 ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
@@ -193,7 +195,7 @@ impl Slot {
         }
     }
 
-    /// Looks up the deduplication entry of the job's data type operation. An entry means that the operation was already
+    /// Looks up the deduplication entry of the CRDT operation in `job`. An entry means that the operation was already
     /// applied. Searches the current group commit first, and then the store.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = job.receipt else { return Ok(None) };

@@ -31,8 +31,8 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // When this partition is finished, return an empty key as the place to resume. The next job then starts over, and
-    // picks another partition that has records of dropped keyspaces.
+    // The caller deletes the records of dropped keyspaces batch by batch, resuming at the key `next`. When this
+    // partition is finished, return an empty key, so that the next batch starts over and picks another partition.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
@@ -116,9 +116,9 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Drop the second and the fourth of five keyspaces, by making them unknown to this node. Their records must be
-        // deleted. The fifth keyspace is unknown too, but its id is too high for a dropped keyspace: it was just
-        // created. So its records must stay.
+        // Simulate dropping the second and the fourth of five keyspaces: this node now knows only the first and the
+        // third. The dropped keyspaces' records must be deleted. The fifth keyspace's records must stay: ids are
+        // assigned in ascending order, and its high id marks it as just created.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

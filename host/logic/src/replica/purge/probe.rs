@@ -11,12 +11,12 @@ use alloc::vec::Vec;
 
 /// The timestamp of the tombstone in each test conflict.
 const DELETED: Hlc = Hlc::from_ms(1_800_000_000_000);
-/// The delays between the tombstone and the competing write in the test conflicts: one clock tick, a millisecond, a
-/// second, an hour and a year.
+/// To check that a resolver prefers later writes to a tombstone, sample writes follow a tombstone by these delays: one
+/// clock tick, a millisecond, a second, an hour and a year.
 const DELAYS: [Hlc; 5] =
     [Hlc(1), Hlc::from_ms(1), Hlc::from_ms(1_000), Hlc::from_ms(3_600_000), Hlc::from_ms(31_536_000_000)];
-/// The values that compete with the tombstone in the sample conflicts, each given as its size and its hash. `None`
-/// stands for a second tombstone.
+/// The sample writes used to check that a resolver prefers later writes to a tombstone. Each is a value's size and
+/// hash. `None` stands for a write that is itself a tombstone.
 const VALUES: [Option<(u32, u64)>; 6] = [
     None,
     Some((0, 0x2D06_8005_38D3_94C2)),

@@ -28,12 +28,13 @@ impl Verdict {
     }
 }
 
-/// Applies the purge rules of keyspaces during one purge job.
+/// Decides which records one batch of tombstone GC may purge, according to each keyspace's conflict resolution.
 pub(super) struct Rules<'a> {
     watermark: Watermark,
     horizon: Option<Horizon>,
     resolve: &'a dyn Resolve,
-    /// Caches, for each resolver, whether later writes always win over a tombstone ([`yields_to_later_writes`]).
+    /// Caches, for each resolver plugin, whether it always prefers a later write to a tombstone
+    /// ([`yields_to_later_writes`]). If a resolver lets the tombstone win, purging the tombstone is unsafe.
     probed: BTreeMap<ResolverHash, Option<bool>>,
 }
 
@@ -48,9 +49,9 @@ impl<'a> Rules<'a> {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
-            // Keep the record until the cluster has agreed on a purge horizon, the limit up to which such records may
-            // be purged. Without a horizon, another owner may still run an older release that can't purge this record.
-            // The record is not forgotten: the first purge with a horizon scans the whole partition.
+            // Keep the records of causal keyspaces and of custom resolvers until the cluster has agreed on a limit for
+            // purging them, the horizon. Until then, another owner may run an older release that can't purge them. The
+            // first purge with a horizon scans the whole partition, so it finds them again.
             (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
         }
     }
@@ -79,9 +80,9 @@ impl<'a> Rules<'a> {
         let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);
         let epoch = if hides_others { horizon.causal } else { self.watermark.epoch };
         let watermark = Watermark { epoch, ..self.watermark };
-        // A CRDT's tombstone deletes all values that were created before its cutoff time. So purge it only once the GC
-        // watermark has passed the cutoff too. Otherwise a client could create a new value before the cutoff time, and
-        // an owner that still has the tombstone would delete that value.
+        // A CRDT's tombstone holds a cutoff timestamp, and deletes every value created before it. Purge the tombstone
+        // only once all new writes are sure to be later than the cutoff. Otherwise a new value could get an earlier
+        // timestamp, and an owner that still has the tombstone would delete it.
         Verdict::purge_if(versions.iter().all(|v| watermark.covers(v.epoch, v.written.max(v.lineage.cutoff))))
     }
 

@@ -109,7 +109,8 @@ fn a_damaged_record_is_reported_refused_and_restored_from_other_owners() {
     assert!(crate::port::Read::get(&disk, Table::Digests, &kept).unwrap().is_some(), "the damaged bytes are kept");
     disk.restart();
     assert_eq!(scrub_all(&disk), []);
-    // A second restore job finds that the record is no longer damaged, and leaves the record unchanged.
+    // Ask scrub to restore the already repaired record again, this time from an empty copy. The record is no longer
+    // damaged, so it must stay unchanged.
     let late = ScrubWork::Restore { key: key("key 42"), record: Record::default() };
     assert_eq!(work(disk.ports(&FakeResolver::Work), &late), ScrubOutcome::Restored);
     assert_eq!(find(), ReadOutcome::Record(good));

@@ -11,8 +11,8 @@ fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
     Shadow { active, candidate, runs: true }
 }
 
-/// Builds the input for testing a candidate resolver: `conflicts` conflicts with `versions` versions each. In each
-/// conflict, the active resolver kept the last version.
+/// Builds the input for testing a proposed conflict resolver: `conflicts` conflicts with `versions` versions each. In
+/// each conflict, the current resolver kept the version that is listed last.
 fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
     let (mut columns, mut keys, mut verdicts) = (Columns::default(), Vec::new(), Vec::new());
     for i in 0..conflicts {

@@ -46,7 +46,7 @@ impl Called {
     }
 }
 
-/// The empty query, which returns the whole value.
+/// The empty CRDT query, which asks the plugin for the CRDT's whole value.
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {

@@ -77,8 +77,9 @@ fn answer(disk: &Disk, ask: &SyncAsk, plugin_hash: u64, bytes_max: usize) -> Syn
     }
 }
 
-/// Runs an anti-entropy session between two stores. The callback `meanwhile` runs before each answer of the peer. If
-/// the callback returns false, the session is aborted and the result is `None`.
+/// Runs an anti-entropy session, with the first store as the initiator and the second as its peer. The callback
+/// `meanwhile` runs before the peer answers each request. If it returns false, the session is aborted and the result is
+/// `None`.
 fn session(
     pair: (&Disk, &Disk),
     age: Age,
@@ -121,7 +122,8 @@ fn run(
 }
 
 impl Disk {
-    /// A nonce that changes whenever the store commits a batch.
+    /// Returns the seed for an anti-entropy session's record fingerprints. It is the store's commit count, so sessions
+    /// get a new seed after each write.
     fn stats_nonce(&self) -> u64 {
         crate::port::Store::stats(self).batches
     }
@@ -216,8 +218,8 @@ fn an_empty_owner_is_filled_from_either_side() {
         assert_eq!(end, End::Repaired);
         assert!(equal(&full, &empty));
         assert_eq!(stats.sent + stats.received, keys.len() as u64, "each record travels once");
-        // Anti-entropy must send many hash buckets per request. These records fit into 13 messages, whereas one request
-        // per bucket would take about 1,000 requests.
+        // Check that anti-entropy packs many hash buckets into each request. The test's 5,000 records fit into 13
+        // requests, whereas one request per bucket would take about 1,000.
         assert!(stats.steps < 40, "many buckets to a page: {stats:?}");
     }
 }
@@ -247,7 +249,7 @@ fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     assert!(equal(&few, &many));
 }
 
-/// Runs a push-only session from the former owner `a` to the owner `b`.
+/// Runs an anti-entropy session in which the former owner `a` only sends records to the owner `b`.
 fn hand_over((a, b): (&Disk, &Disk), bytes_max: usize) -> (End, SessionStats) {
     let (session, action) = Session::new(range(Age::Any), PLUGIN_HASH, 1, 100, PARTITION_BITS);
     run((a, b), (session.push_only(), action), bytes_max, &mut |step| step < 100_000).expect("the session terminates")
@@ -430,7 +432,7 @@ fn a_session_terminates_despite_concurrent_writes() {
     let (end, stats) = ended.unwrap();
     assert!(matches!(end, End::Repaired | End::StepLimit), "{end:?}");
     assert!(stats.steps <= 200);
-    // After the writes stop, one more session makes the owners equal.
+    // After the writes stop, one more anti-entropy session must leave both owners with the same records.
     undisturbed((&a, &b), Age::Closed);
     assert!(equal(&a, &b));
 }

@@ -89,8 +89,8 @@ impl Seen<'_> {
 }
 
 impl Scan<'_> {
-    /// Visits the records of a hash bucket. A record is visited only if one of its versions was written in the epochs
-    /// that this anti-entropy session covers. Skips damaged records.
+    /// Visits the records of a hash bucket, skipping damaged ones. An anti-entropy session compares only the writes
+    /// from a range of cluster epochs. Records with no version in that range are skipped too.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
@@ -239,8 +239,8 @@ fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
             }
             if bytes >= bytes_max {
                 more = true;
-                // No more records fit into the message. Keep scanning anyway, to find the records that only the peer
-                // has.
+                // No more records fit into the message. Keep scanning anyway, to cross local records off the peer's
+                // list, `theirs`. What remains are the records that only the peer has.
                 return if theirs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
             let Some(key) = Key::from_engine_key(seen.engine_key) else { return ControlFlow::Continue(()) };
@@ -266,8 +266,8 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // The answer has reached its size limit. Omit the remaining records, although their merged state differs
-            // from what the requesting owner sent. That owner will compare their hash buckets again.
+            // This anti-entropy answer is full, so stop adding the results of merging the requester's records. The
+            // requester will find the remaining differences when it compares those hash buckets again.
             more = true;
             break;
         }

@@ -56,7 +56,8 @@ impl KvService {
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
     ) -> Result<(Reply, TokenSigner), Fault> {
         let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
-        // gRPC clients with a retry policy add this header from the second attempt on.
+        // Detect a retry: gRPC clients with a retry policy send `grpc-previous-rpc-attempts` from the second attempt
+        // on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
         let timeout = timeout_of(request.metadata());
         let span = handle
@@ -69,9 +70,9 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Fail the call if this reply exceeds the memory budget for responses that clients have not read yet. `hold`
-        // reserves the memory only as a check. Releasing it at once is safe, because the gRPC response body makes its
-        // own reservation before this task yields.
+        // Fail the call if this reply exceeds the memory budget for responses that clients have not read yet. To check,
+        // reserve the reply's size and release it at once. The reply stays within the budget, because the gRPC response
+        // body reserves it again before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }

@@ -36,10 +36,11 @@ const RESPONSE_BYTES: usize = 1 << 20;
 /// The size limit of a response message with several results, because many clients reject messages above 4 MiB. A
 /// result that does not fit goes into the next message. The 4 KiB margin is for the results' length prefixes.
 const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
-/// An upper bound on the size of a result, excluding values and tokens.
+/// An upper bound on the encoded size of one operation's result in a `Kv.Session` stream. It excludes values and
+/// variable-length tokens, such as causal contexts.
 const SMALL_RESULT_BYTES: usize = 64;
-/// A new session's initial estimate of the size of an operation's result. The larger the estimate, the fewer operations
-/// the session runs concurrently. This value is small enough to allow full concurrency on an idle node.
+/// The initial estimate of an operation's result size in a `Kv.Session` gRPC stream. Results need memory, so a larger
+/// estimate lets fewer operations run concurrently. This value allows full concurrency on an idle node.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
@@ -73,8 +74,8 @@ pub(super) struct Session<I = Inbound> {
     /// Tracks the memory of responses that the client has not read yet. All calls on the client's connection share this
     /// tracker.
     unread: Arc<Unread>,
-    /// The estimated size of the next operation's result: the largest recent result size, which decays with each
-    /// smaller result.
+    /// The estimated size in bytes of the next result in this gRPC stream. A large result raises the estimate at once,
+    /// and each smaller result lowers it slightly.
     result_bytes: usize,
     _open: GaugeGuard,
 }
@@ -194,16 +195,16 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Ignore errors when estimating the size of results. A small error may stand for a result that was too
-            // large to send, and would wrongly lower the estimate.
+            // Leave error responses out of the estimate of result sizes. A short error response may replace a result
+            // that was too large to send, and would wrongly lower the estimate.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
                 // Estimate the next result's size as the largest recent size, decaying by 1/128 per result. One large
                 // result is thus forgotten after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Removing a result from the queue frees the memory that was reserved for it. The result is still accounted
-            // for, because the gRPC response body reserves that memory again before this task yields.
+            // Taking a result from `ready` releases its share of the memory budget. The gRPC response body reserves
+            // that share again before this task yields, so the result stays counted.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

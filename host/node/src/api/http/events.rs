@@ -38,7 +38,8 @@ fn error(json: &str) -> Event {
     Event::default().event("error").data(json).retry(RETRY)
 }
 
-/// Turns a transient error response into an error event, so that a browser reconnects.
+/// Turns a transient HTTP error into a server-sent error event with status 200. A browser's `EventSource` reconnects
+/// after status 200, but gives up after any other status.
 pub(super) async fn keep_trying(request: Request<Body>, next: Next) -> Response {
     let response = next.run(request).await;
     if !matches!(response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

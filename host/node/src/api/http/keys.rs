@@ -29,7 +29,7 @@ use mks_proto::v1::{
 };
 use serde_json::json;
 
-/// The header with a version's timestamp, in the format of [`mks_proto::v1::Version::written`].
+/// The HTTP header with a version's timestamp, from a hybrid logical clock: Unix milliseconds * 65536 + counter.
 const WRITTEN: HeaderName = HeaderName::from_static("mks-written");
 /// The header with a value's expiry time in Unix milliseconds. Absent if the value never expires.
 const EXPIRES_MS: HeaderName = HeaderName::from_static("mks-expires-ms");
@@ -159,9 +159,9 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Fail the request if this reply exceeds the memory budget for responses that clients have not read yet. `hold`
-    // reserves the memory only as a check. Releasing it at once is safe, because the HTTP response body makes its own
-    // reservation before this task yields.
+    // Fail the request if this reply exceeds the memory budget for responses that clients have not read yet. To check,
+    // reserve the reply's size and release it at once. The reply stays within the budget, because the HTTP response
+    // body reserves it again before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

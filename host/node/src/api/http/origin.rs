@@ -1,8 +1,9 @@
 //! Protects against cross-site request forgery (CSRF). A page of another site must not write through the browser of a
 //! user who can reach this node, unless `listen.http_origins` lists that site.
 //!
-//! Browsers send `Sec-Fetch-Site`, but not over plain HTTP except to localhost. They send `Origin`, but not with a GET.
-//! So there are three checks: one for each header, and a confirmation page if both are missing.
+//! The node checks the headers `Sec-Fetch-Site` and `Origin`. Browsers omit the first over plain HTTP (except to
+//! localhost), and the second with a GET. If both are missing, the node shows a page that asks the user to confirm the
+//! write.
 
 use super::answer::Refusal;
 use axum::Router;
@@ -73,8 +74,9 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     Err(Refusal::new(StatusCode::FORBIDDEN, "CROSS_SITE", message))
 }
 
-/// Protects `GET /set`, which writes a value, against cross-site requests. Returns a confirmation page if a browser
-/// sent neither the `Sec-Fetch-Site` nor the `Origin` header.
+/// Returns a page that asks the user to confirm a write, if a browser sent neither `Sec-Fetch-Site` nor `Origin`. This
+/// protects `GET /set`, which writes a value despite being a GET, against cross-site requests. Returns `None` if either
+/// header is present, because `check` then verifies the request's origin.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
     let browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     let silent = !headers.contains_key(SEC_FETCH_SITE) && !headers.contains_key(ORIGIN);

@@ -13,7 +13,8 @@ use tonic::body::Body;
 
 /// How long a connection stays open if a gRPC client connected to the HTTP port by mistake.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of concurrent calls from a gRPC client that connected to the HTTP port by mistake.
+/// The maximum number of concurrent calls from a gRPC client that connected to the HTTP port by mistake. Each call only
+/// gets an error that names the gRPC address.
 const STREAMS_MAX: u32 = 8;
 
 /// Whether the client starts with the HTTP/2 preface. gRPC needs HTTP/2, which this port does not serve.

@@ -12,22 +12,22 @@ use std::path::PathBuf;
 /// The maximum number of storage adapters in one chain.
 const CHAIN_MAX: usize = 8;
 
-/// A storage adapter.
+/// Names a storage adapter: a plugin that configures or implements the storage engine, or that encodes stored values.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Adapter {
-    /// The built-in adapter that selects fjall.
+    /// The built-in plugin that configures fjall as the storage engine.
     Fjall,
     /// The built-in adapter that selects RocksDB. It needs the cargo feature `rocksdb`.
     Rocksdb,
-    /// The in-memory engine, for tests and caches. No adapter plugin is needed to select it.
+    /// The in-memory storage engine, for tests and caches. It is configured without a plugin.
     Memory,
     /// The built-in adapter that compresses values.
     Compress,
     /// The built-in adapter that encrypts values.
     Encrypt,
-    /// The built-in Bitcask storage engine. The plugin implements the engine itself, instead of selecting one in the
-    /// binary.
+    /// The Bitcask storage engine, which ships as a plugin. Unlike with fjall and RocksDB, the engine's code runs
+    /// inside the plugin.
     Bitcask,
     /// The path of a plugin component.
     Component(PathBuf),
@@ -44,7 +44,8 @@ impl TryFrom<String> for Adapter {
             "compress" => Ok(Self::Compress),
             "encrypt" => Ok(Self::Encrypt),
             "bitcask" => Ok(Self::Bitcask),
-            // A value with a comma is not a path, but a list of adapters from the command line.
+            // Don't take a name with a comma as a plugin's file path. It is a comma-separated list of adapters from the
+            // command line, which may contain paths.
             path if (path.contains('/') || path.ends_with(".wasm")) && !path.contains(',') => {
                 Ok(Self::Component(path.into()))
             }
@@ -70,14 +71,15 @@ impl fmt::Display for Adapter {
     }
 }
 
-/// One adapter of a chain: a name, or a table such as `{ name = "encrypt", secrets = { key = "storage.key" } }`.
+/// One entry in the configured list of storage plugins: a name, or a table such as `{ name = "encrypt", secrets = { key
+/// = "storage.key" } }`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     pub adapter: Adapter,
-    /// Options that the node passes to the adapter unchanged.
+    /// Options that the node passes unchanged to this storage plugin.
     pub options: BTreeMap<String, String>,
-    /// Key files whose contents are passed to the adapter. Each holds 32 bytes as hex or base64, and must not be
-    /// world-readable.
+    /// The files with secrets, such as encryption keys, to pass to this storage plugin. Each holds 32 bytes as hex or
+    /// base64, and must not be world-readable.
     pub secrets: BTreeMap<String, PathBuf>,
 }
 
@@ -171,7 +173,7 @@ const CHAIN: &[&str] = &["storage.adapter"];
 const EARLIER: &[&str] = &["storage.previous_adapters"];
 const SHADOW: &[&str] = &["storage.shadow"];
 
-/// Validates the adapter settings, as far as that is possible without loading the adapters.
+/// Validates the settings of the storage plugins (adapters), as far as that is possible without loading the plugins.
 pub(super) fn complaints(storage: &Storage) -> Vec<Complaint> {
     let mut out = Vec::new();
     let links = &storage.adapter.0;

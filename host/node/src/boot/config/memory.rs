@@ -20,7 +20,8 @@ impl Config {
         }
     }
 
-    /// Returns this configuration, with the memory of the engine and the queues lowered to fit this machine.
+    /// Returns this configuration, with the memory limits of the storage engine and the node's work queues lowered to
+    /// fit this machine.
     #[must_use]
     pub fn fitted(self) -> Self {
         let budget = self.memory_budget();

@@ -247,10 +247,11 @@ impl Default for Cluster {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// The storage adapters in front of the engine. If the engine or the encoding of values changes, the next start
-    /// copies the store.
+    /// The list of storage plugins (adapters), which choose the storage engine and may compress or encrypt values. If
+    /// the engine or the encoding changes, the next start migrates the data by copying it into a new store.
     pub adapter: AdapterChain,
-    /// Adapters that wrote the existing data but are no longer used. The node needs them to migrate that data.
+    /// Storage plugins, such as an encryption plugin, that wrote the existing data but are no longer used. The node
+    /// needs them to migrate that data.
     #[serde(rename = "previous_adapters", alias = "earlier")]
     pub earlier: Vec<Link>,
     /// A second storage engine to test beside the real one. It gets the same writes and its contents are compared with
@@ -266,7 +267,8 @@ pub struct Storage {
     /// The rate limit of the compactions that free the space of deleted data. A full disk lifts the limit.
     #[serde(deserialize_with = "size::setting")]
     pub reclaim_bytes_per_second: u64,
-    /// Options that are passed unchanged to the last storage adapter. That adapter defines which options are valid.
+    /// Options that are passed unchanged to the last plugin in the list `storage.adapter`. That plugin defines which
+    /// options are valid.
     pub options: BTreeMap<String, String>,
 }
 
@@ -303,7 +305,7 @@ impl Default for Log {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Human-readable text.
+    /// Log lines are written as human-readable text.
     #[default]
     #[serde(alias = "people")]
     Text,

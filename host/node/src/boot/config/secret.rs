@@ -156,7 +156,8 @@ impl Config {
         Ok(key)
     }
 
-    /// The key in `cluster.second_key_file`.
+    /// Reads the second cluster key from `cluster.second_key_file`, if set. During key rotation, the node accepts this
+    /// key from peers, but never signs with it.
     pub(crate) fn second_key(&self) -> Result<Option<[u8; 32]>, KeyError> {
         self.cluster.second_key_file.as_deref().map(read_key).transpose()
     }

@@ -38,14 +38,14 @@ pub struct Flag {
     pub name: String,
     /// The setting, such as `node.data_dir`.
     pub field: String,
-    /// The value as text. The items of a list are separated by commas.
+    /// The setting's value as text. The items of a list are separated by commas.
     pub value: String,
 }
 
 /// An invalid configuration. It is displayed with one problem per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The problems that were found. There is at least one.
+    /// The problems found in the node's configuration. There is at least one.
     pub problems: Vec<Problem>,
 }
 
@@ -184,7 +184,7 @@ fn field_of_variable(name: &str) -> Option<String> {
 struct Layers {
     table: toml::Table,
     config: Config,
-    /// The source that last set each setting.
+    /// For each setting, the config file, environment variable or command-line flag that last set it.
     origins: BTreeMap<String, String>,
 }
 
@@ -236,7 +236,8 @@ impl Layers {
             }
         }
         let reason = first_error.map_or_else(String::new, |error| one_line(error.message()));
-        // Don't print the value: it may be the cluster key, under a misspelled name or with a typo.
+        // Leave the value of an invalid `cluster.*` setting out of the error message. It may be the secret cluster key,
+        // under a misspelled name or with a typo.
         let shown = if field.starts_with("cluster.") { String::new() } else { format!(" = {text:?}") };
         Err(ConfigError::one(origin, format!("{field}{shown}: {reason}")))
     }
@@ -261,7 +262,8 @@ impl Layers {
 
 fn candidates(text: &str) -> Vec<toml::Value> {
     let mut out = Vec::with_capacity(3);
-    // Accept exactly one value, so that a newline in the text can't inject a second setting.
+    // Parse the text of an environment variable or a flag as one TOML value. Reject extra TOML keys, so that a newline
+    // in the text can't inject a second config setting.
     if let Ok(mut table) = toml::from_str::<toml::Table>(&format!("value = {text}"))
         && table.len() == 1
         && let Some(value) = table.remove("value")

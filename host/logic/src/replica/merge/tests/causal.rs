@@ -13,7 +13,7 @@ fn cart() -> Key {
     Key { keyspace: CARTS, ..key("cart") }
 }
 
-/// Builds the job with which a coordinator stores a client's write at time `at`. The write has no dot yet.
+/// Builds a client's write at time `at`, as the coordinator passes it to its own store. The write has no dot yet.
 fn local_write(at: u64, value: &str, superseded: &Context) -> WriteJob {
     let version = version(1, 0, Hlc(at), Some(value));
     WriteJob { allocate_dot: Some(at), superseded: superseded.clone(), policy: policy(), ..job(&cart(), version) }
@@ -23,8 +23,8 @@ fn policy() -> Policy {
     formed(1, (1, 1, 1)).keyspaces[&CARTS].policy()
 }
 
-/// Copies a write job and fills in its dot. Other owners receive the write in this form, from the coordinator or from a
-/// hint.
+/// Returns a copy of a write with its dot filled in. The other owners receive the write in this form, from the
+/// coordinator or from a hint.
 fn replicated(job: &WriteJob, counter: u64, fresh: bool) -> WriteJob {
     let mut job = WriteJob { allocate_dot: None, fresh, ..job.clone() };
     job.version.dot.counter = counter;
@@ -115,7 +115,8 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     disk.restart();
     let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
-    // The restored record has only the first of the three writes. Deliver that write again, as a repair would.
+    // This disk stored three writes, but its record was restored from a copy that has only the first. Simulate a repair
+    // that delivers the first write again. New writes must still not reuse the dots of the two lost writes.
     commit_group(&disk, &[replicated(&writes[0], 10, false)]);
     assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50)]);
     assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51)]);
@@ -182,7 +183,7 @@ enum Act {
     Read {
         owner: usize,
     },
-    /// One owner sends its record to another owner, one version at a time.
+    /// A test step in which one owner sends its record to another owner, one version at a time.
     Replicate {
         from: usize,
         to: usize,
@@ -264,8 +265,8 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let one = replicated(&local_write(11, "eggs", &seen), 11, false);
     let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
     commit_group(&here, &[one.clone(), two.clone()]);
-    // Anti-entropy sends a record's siblings as separate writes. Only the last write carries the dots that the siblings
-    // supersede. Deliver only that last write, as if the receiver had failed to store the first.
+    // Anti-entropy sends the two siblings as two writes, and only the second carries the causal context that deletes
+    // the old value. Deliver only the second write, as if the receiver had failed to store the first.
     let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -1,4 +1,4 @@
-//! Tests that a commit collects the right conflicts for testing a candidate resolver.
+//! Tests which conflicts a group commit records for shadow testing, in which a candidate resolver resolves them again.
 
 use super::*;
 use crate::cluster::Shadow;
@@ -73,7 +73,8 @@ fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let sampled: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
     assert_eq!(sampled, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
-    // A reported conflict also includes the versions that were stored before the commit.
+    // Write to a key that already has a stored version. The candidate resolver's test report must show both versions in
+    // its example conflict.
     let findings = run(&collect_trials(&disk, FakeResolver::Work, &shadows(), &[put("b", 3, 12)]), FakeResolver::Work);
     assert_eq!(findings.samples[0].versions.len(), 2);
 }

@@ -1,4 +1,5 @@
-//! Tests of data types: an operation starts from all known states, and is applied atomically and at most once.
+//! Tests of CRDT writes. An operation applies to the merge of the local states and those from the quorum read. It is
+//! applied atomically and at most once.
 
 use super::super::*;
 use crate::index::receipt::ReceiptId;
@@ -11,8 +12,8 @@ fn tally() -> Key {
     Key { keyspace: TALLIES, ..key("tally") }
 }
 
-/// Builds the write job for a data type operation that node 1 coordinates. `seen` is the record that node 1 read from a
-/// quorum.
+/// Builds a write that applies the CRDT operation `text`, with node 1 as the coordinator. `seen` is the record that
+/// node 1 read from a quorum.
 fn operate(at: u64, text: &'static str, seen: &Record) -> WriteJob {
     let action = ApplyAction::Operate(Bytes::from_static(text.as_bytes()));
     let apply = Some(Apply { seen: seen.versions().to_vec(), ..Apply::new(action) });
@@ -82,8 +83,8 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let next = operate(20, "b", &there.record(&tally()));
     let outcome = commit_group(&here, std::slice::from_ref(&next)).remove(0);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
-    // On the second owner, the new CRDT state supersedes both sibling states. Node 2's state stays superseded when it
-    // arrives again.
+    // The replica `there` holds two sibling CRDT states, one of them written by node 2. Send it the merged state, and
+    // then node 2's state again. Only the merged state must remain.
     let copy = replicated(&next, &outcome);
     assert_eq!(commit_group(&there, &[copy, theirs]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!((lines(&there), there.record(&tally()).digest()), (lines(&here), here.record(&tally()).digest()));
@@ -160,7 +161,7 @@ fn an_operation_with_a_receipt_is_applied_once_on_any_replica() {
     here.restart();
     commit_group(&here, &[operate(12, "b", &nothing), with_receipt(operate(13, "a", &nothing), 7)]);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/12 b"]);
-    // A second replica stores the version that the operation's first attempt produced.
+    // Replicate the first attempt of the CRDT operation to a second replica. That replica must then recognize a retry.
     let copy = replicated(&first, &outcomes[0]);
     assert_eq!(commit_group(&there, &[copy]), [WriteOutcome::Stored]);
     let (dot, record) = dedup(&there, 7).expect("the receipt was replicated with the version");
@@ -193,7 +194,7 @@ fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record
     job
 }
 
-/// Commits a write that starts from the local record alone.
+/// Commits a CRDT write without a preceding quorum read, so the write sees only the states stored on `disk`.
 fn write(disk: &Disk, at: u64, action: ApplyAction, expires_ms: Option<u64>) -> WriteOutcome {
     commit_group(disk, &[write_at(at, action, expires_ms, &Record::default())]).remove(0)
 }

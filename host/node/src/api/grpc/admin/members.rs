@@ -209,8 +209,9 @@ fn alive(node: NodeId) -> Fault {
     Fault::new(Reason::NodeAlive, message)
 }
 
-/// Converts the refusal of a proposed membership change into an error for the client. [`Refusal::Order`] is reported as
-/// a wrong member state (such as joining or dead), which is its only possible cause once the ring exists.
+/// Converts the refusal of a proposed membership change into an error for the client. [`Refusal::Order`] means that the
+/// change does not fit the cluster's current state. Once the ring exists, the only cause is a member in the wrong state
+/// (such as joining or dead), so the error says that.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),

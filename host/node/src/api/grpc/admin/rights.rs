@@ -18,8 +18,8 @@ pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Returns a closure and the gRPC request's message. The closure records the request's caller as the author of a Raft
-/// log entry.
+/// Splits an admin request into a signing closure and the request's message. The closure takes a Raft log entry that
+/// the request proposes, and records the caller as its author.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
