@@ -127,7 +127,7 @@ fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
     })
 }
 
-/// Binds the node's network ports, opens the store, starts the epoch log, and then serves requests.
+/// Binds the node's network ports, opens the store, starts Raft, and then serves requests.
 async fn start(
     config: Config,
     basics: Basics,
@@ -203,7 +203,7 @@ fn builtin(name: &str) -> ResolverHash {
     all.iter().find(|(known, _)| *known == name).expect("the default resolver is built into every binary").1
 }
 
-/// A node whose store is open and whose epoch log is running.
+/// A node that has opened its store and started Raft.
 struct Booted {
     config: Config,
     basics: Basics,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The maximum number of entries that wait to be proposed to the epoch log.
+/// The maximum number of entries that can wait to be proposed to the Raft log.
 const WAITING_MAX: usize = 16;
 
 pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle>) -> mpsc::Sender<Entry> {

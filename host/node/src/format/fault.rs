@@ -13,7 +13,7 @@ use tonic::Status;
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Fault {
-    /// The machine-readable cause.
+    /// The machine-readable cause of the request's failure.
     pub reason: Reason,
     /// A human-readable description of the error. It names the problem, the offending value, and what to do next.
     pub message: String,
@@ -25,7 +25,7 @@ pub struct Fault {
     pub owners: u8,
     /// The causal context token, if the error is a read that found no value. Empty for other errors.
     pub context: Bytes,
-    /// The client's updated session token, if the error is a read that found no value. Empty for other errors.
+    /// For a "not found" error from a read, the client's updated session token. Empty for other errors.
     pub session: Bytes,
     /// The number of fallback nodes that stored the write as a hint (hinted handoff).
     pub hints: u8,

@@ -16,11 +16,13 @@ use serde_json::{Map, Value, json};
 /// Which fields of a key and its value the JSON output includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
-    /// Only the fields that `mks import` needs to restore the key.
+    /// The JSON output has only the fields that `mks import` needs to restore the key.
     Data,
-    /// The key, its value and its timestamp. In causal keyspaces, also the causal context of the read.
+    /// The JSON output has the key, its value and its timestamp. In causal keyspaces, it also has the key's causal
+    /// context.
     Answer,
-    /// The key, its timestamp, its causal context and the size of its value. The value itself is left out.
+    /// The JSON output has the key, its timestamp, its causal context and the size of its value, but not the value
+    /// itself.
     Keys,
 }
 

@@ -101,7 +101,7 @@ impl Tokens {
         Context::from_bytes(signed.slice(1..)).map_err(|_| BadToken::Format)
     }
 
-    /// Encodes and signs a session as a token of at most 201 bytes.
+    /// Encodes a client's read-your-writes session as a signed token of at most 201 bytes.
     #[must_use]
     pub fn sign_session(&self, cluster: u128, session: &Session) -> Bytes {
         Self::session_token(&self.session_keys.own, cluster, session)
@@ -137,8 +137,8 @@ impl Tokens {
     }
 }
 
-/// Creates the tokens in the reply to one request: causal context tokens, the session token and the pagination token.
-/// Holds `None` if the reply needs no tokens.
+/// A signer for the tokens in the reply to one request: causal context tokens, the session token and the pagination
+/// token. The inner value is `None` if the reply needs no tokens.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -147,8 +147,8 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// The key range of a range read or scan, which is needed to create page tokens. The flag is true for a scan.
-    /// `None` for all other requests.
+    /// For a range read or scan, the pair (key range, whether the request is a scan). Pagination tokens are created
+    /// from this pair. `None` for all other requests.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
@@ -156,8 +156,8 @@ struct SignerState {
 impl TokenSigner {
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
-        // Keys in CRDT keyspaces need no token, because those keyspaces have neither causal contexts nor session
-        // guarantees.
+        // Keys in CRDT keyspaces need no context token or session token, because those keyspaces have neither causal
+        // contexts nor session guarantees.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
             keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())

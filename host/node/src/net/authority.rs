@@ -27,7 +27,9 @@ const NAME_INDEX: usize = 1;
 /// library also rejects longer integers.
 const SHIFT_MAX: u32 = 21;
 
-/// Parses one client's HTTP/2 frames, and rewrites each `:authority` header that lists several addresses.
+/// A filter for one client's HTTP/2 frames. Some gRPC clients send a list of addresses as `:authority`, which the
+/// HTTP/2 library rejects. The filter makes the value valid by replacing punctuation after the first address with
+/// dashes.
 #[derive(Debug)]
 pub(super) struct Authorities {
     head: [u8; HEAD_BYTES],
@@ -135,11 +137,11 @@ enum Part {
 #[derive(Debug, Default)]
 struct Block {
     part: Part,
-    /// The HPACK integer that is being decoded. Inside a string literal, this is the number of bytes left in the
-    /// string.
+    /// The value of the HPACK integer that is being decoded. If the integer is a string's length, it then counts down
+    /// as the string's bytes are read.
     number: usize,
-    /// Zero unless a multi-byte HPACK integer is being decoded. The integer's next byte is then shifted left by `shift
-    /// - 1` bits.
+    /// One plus the bit position at which the next byte of a multi-byte HPACK integer is added.
+    /// Zero while no such integer is being decoded.
     shift: u32,
     huffman: bool,
     /// Whether the header being parsed is `:authority`. While the header's name is still incomplete, this is true if
@@ -147,7 +149,8 @@ struct Block {
     authority: bool,
     /// Whether the parser is inside the brackets of an IPv6 address, where `%` is legal.
     bracket: bool,
-    /// Whether the parser has reached a second address in the `:authority` value.
+    /// Whether the current `:authority` value has turned out to be a list of addresses, as some gRPC clients send. Set
+    /// at the first separator.
     list: bool,
 }
 
@@ -254,7 +257,8 @@ mod tests {
     use rand::{Rng as _, SeedableRng as _};
     use rand_chacha::ChaCha8Rng;
 
-    /// Encodes a string as gRPC core does. The length of a long string takes two bytes.
+    /// Encodes `text` as an HPACK string literal without Huffman coding, as gRPC core does. A length of 127 or more
+    /// takes two bytes.
     fn string(text: &str) -> Vec<u8> {
         let length = match text.len() {
             short @ ..127 => vec![short as u8],

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// The size up to which a request or response counts as small. Small ones are accepted until memory usage reaches twice
-/// the budget. So they still succeed when the budget is used up and large ones are rejected.
+/// The size up to which a request or response counts as small. Large ones are rejected when the clients' buffers reach
+/// their memory limit. Small ones are still accepted, until the buffers reach twice that limit.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
 /// If a receive timer fires more than this much too late, this node itself was stalled. The client is then not at
 /// fault, so its timeout restarts.
@@ -25,7 +25,7 @@ const WAKE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct BufferBudget {
     pub(super) bytes_max: usize,
-    /// The bytes of partly received requests.
+    /// The number of bytes that partly received requests currently occupy.
     bytes: AtomicUsize,
     /// The response bytes that clients have not read yet, for each memory pool ([`super::Pool`]).
     pub(super) unread: [AtomicUsize; 2],

@@ -14,7 +14,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A response up to this size is not charged to the memory budget, because any open call uses about as much memory.
+/// A response up to this size does not count towards the memory limit for unread responses. It adds little, because
+/// every open RPC already has about this much memory overhead.
 const FREE_BYTES: usize = 8 << 10;
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -23,7 +24,8 @@ pub(crate) struct Outgoing<B> {
     body: B,
     unread: Arc<Unread>,
     pool: Pool,
-    /// The part of the current body frame that the HTTP library has not received yet.
+    /// The remainder of the current response body frame, which this wrapper still has to pass to the HTTP library for
+    /// sending.
     rest: Bytes,
     /// Whether the first frame of the response body has been sent. Only the first frame is exempt from the memory
     /// budget, and only if it is small. A streaming response can have many frames, so exempting all small frames would

@@ -28,8 +28,9 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Removes and returns the pending errors, one for each oversized message. The `Kv.Session` handler receives an
-    /// empty message instead of each oversized one.
+    /// Removes and returns the operation ids and the "too large" error of each rejected message. The `Kv.Session`
+    /// handler sends these errors to the client. An empty message replaces each rejected one in the request stream, to
+    /// wake the handler.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -157,8 +158,8 @@ where
                 Some(Ok(frame)) => frame,
                 Some(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
                 None if self.seen > 0 => {
-                    // The request body ends in the middle of a message prefix. Forward the partial prefix, so that the
-                    // gRPC service reports the error to the client.
+                    // The request body ends within the five-byte prefix of a gRPC message. Pass the incomplete prefix
+                    // on to the gRPC service, so that the service reports the error to the client.
                     let seen = std::mem::take(&mut self.seen);
                     let head = Bytes::copy_from_slice(&self.head[..seen]);
                     return Poll::Ready(Some(Ok(Frame::data(head))));

@@ -44,7 +44,7 @@ const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// The most calls per connection that the client has cancelled before the server picked them up. Above this limit, the
+/// The per-connection limit on calls that the client cancelled before the server picked them up. Above this limit, the
 /// HTTP/2 library closes the connection, including all its `Kv.Session` streams.
 ///
 /// The limit is high because a node that resumes after a pause finds many calls that have already timed out. A limit is

@@ -42,7 +42,8 @@ pub struct Unread {
     budget: Arc<BufferBudget>,
     /// The response bytes that this connection's client has not read yet, for each memory pool ([`Pool`]).
     bytes: [AtomicUsize; 2],
-    /// The response chunks that the HTTP library holds but has not written yet, each with the time of its handover.
+    /// The response chunks that the HTTP library has not yet written to the socket, each with the time when the library
+    /// received the chunk.
     unwritten: Mutex<BTreeMap<u64, Instant>>,
     sending: Notify,
     /// The sequence number of the connection within this process, starting at 1.
@@ -56,8 +57,8 @@ impl Unread {
         Arc::new(Self { budget, bytes, unwritten, sending, connection })
     }
 
-    /// Returns the response bytes in `pool` that clients have not read, as (bytes of this connection, bytes of all
-    /// connections).
+    /// Returns the number of unread response bytes that are charged to the memory pool `pool`, as (bytes of the client
+    /// connection that `self` tracks, bytes of all connections).
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
         (load(&self.bytes), load(&self.budget.unread))
@@ -77,8 +78,8 @@ impl Unread {
     /// Reserves memory for the values that a reply returns to the client. Dropping the reservation releases the memory.
     ///
     /// # Errors
-    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. This never happens for the
-    /// reply to a write, because the write has already taken effect.
+    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. The reply to a write never
+    /// gets this error: the write has already taken effect, so the client must learn its result.
     pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Reservation, Fault> {
         let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let held = Reservation::new(self, Pool::Answers, bytes);

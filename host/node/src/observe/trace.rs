@@ -85,7 +85,8 @@ impl Span {
     }
 }
 
-/// Starts spans. A background thread exports them in batches, and drops them if the collector is too slow.
+/// A handle for starting OpenTelemetry spans. A background thread exports the spans in batches, and drops them if the
+/// collector is too slow.
 #[derive(Clone, Debug)]
 pub struct Tracer(Arc<(SdkTracer, SdkTracerProvider)>);
 

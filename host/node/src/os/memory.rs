@@ -35,8 +35,8 @@ pub struct Budget {
     pub engine: u64,
     /// The memory for the cache of record metadata.
     pub meta_cache: u64,
-    /// The size of each of three separate buffers: partly received requests, unread responses, and unread scan and
-    /// watch results.
+    /// The node-wide memory limit for each of three kinds of client buffers. One kind holds partly received requests,
+    /// one holds unread scan and watch results, and one holds all other unread responses.
     pub intake: usize,
     /// The memory for outgoing messages that are queued for one peer.
     pub outbox: usize,

@@ -99,7 +99,8 @@ impl Disk {
         })
     }
 
-    /// Queues a disk job. If the metadata cache can answer a digest read, returns the result at once instead.
+    /// Queues a disk job. If the job only reads a key's digest and the metadata cache has that digest, returns the
+    /// result at once instead.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
         if let Job::Read(ReadJob { key, want: Want::Digest, .. }) = &job

@@ -71,8 +71,8 @@ pub struct EventLoopParts {
     pub disk: Disk,
     /// The anti-entropy digests of the stored records. The event loop updates which keyspaces the digests cover.
     pub digests: Arc<SharedDigests>,
-    /// Runs the candidate plugins that operators are trying out. The event loop updates the list of candidates from
-    /// each new cluster state.
+    /// Dry-runs candidate plugins on real conflicts, so that operators can compare them with the active plugins. The
+    /// event loop updates the list of candidates from each new cluster state.
     pub shadows: Arc<Shadows>,
     /// The dependencies that all outgoing peer streams share. The event loop reads the node's clock from here too.
     pub links: LinkParts,
@@ -85,7 +85,7 @@ pub struct EventLoopParts {
     pub operators: mpsc::Receiver<OperatorCall>,
     /// Events from the disk threads and the peer streams.
     pub events: mpsc::Receiver<Event>,
-    /// Receives each new cluster state from the epoch log.
+    /// The channel that delivers each new cluster state from Raft.
     pub states: watch::Receiver<Arc<State>>,
     /// Carries proposed log entries from the node's state machine to Raft.
     pub proposals: mpsc::Sender<Entry>,
@@ -257,8 +257,8 @@ impl EventLoop {
     }
 
     /// Starts anti-entropy on an operator's request. The reply holds the statistics from just before the start, so that
-    /// the caller can measure progress. The exception is `demanded`, the number of replica comparisons still to run,
-    /// which includes those just requested.
+    /// the caller can measure progress. Only `demanded`, the number of replica comparisons still to run, is read after
+    /// the start, so it includes the comparisons just requested.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });

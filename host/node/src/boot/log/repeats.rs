@@ -40,13 +40,13 @@ impl Tracked {
     }
 }
 
-/// A summary of the repetitions of a message since it was last written.
+/// A summary of the duplicates of one log message that the logger has suppressed since it last printed that message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Repeated {
     /// The full log line, including the timestamp, from the latest time that this message was repeated.
     pub(super) line: Vec<u8>,
     pub(super) count: u64,
-    /// The period that `count` covers: from the last time the logger wrote this log message to its latest repetition.
+    /// The time from when the logger last printed this log message to the latest duplicate that it suppressed.
     pub(super) time: Duration,
 }
 
@@ -71,7 +71,8 @@ impl Repeats {
         self.take(now, |tracked| tracked.due() <= now)
     }
 
-    /// Returns the summaries of all repeated log messages, whether they are due or not.
+    /// Returns a summary of each log message that has suppressed duplicates, even if it is not yet time to print the
+    /// summary.
     pub(super) fn take_all(&mut self, now: Instant) -> Vec<Repeated> {
         self.take(now, |_| true)
     }

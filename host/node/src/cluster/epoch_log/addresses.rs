@@ -20,7 +20,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// The timeout of a status request that probes which node listens at a peer address.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// This node probes several peer addresses at once. After the first response, it waits this long for the others.
+/// To find the cluster, this node probes several addresses at once. This is how long it waits for the remaining probes
+/// after the first response.
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
 type ProbeResult = Result<(Status, Process), WireError>;
@@ -71,8 +72,8 @@ async fn probe(core: &Core, position: usize, address: String) -> (usize, String,
     (position, address, answer)
 }
 
-/// Checks whether a joining node may use an address that the epoch log assigns to another member. The leader checks
-/// this before it writes the joining node's addresses to the log.
+/// Checks whether a joining node may use an address that is registered to another member. The Raft leader checks this
+/// before it writes the joining node's addresses to the Raft log.
 ///
 /// # Errors
 /// If the other member still runs with that address, or the joining node does not respond at its own address.

@@ -31,7 +31,8 @@ const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
 
-/// Sends join requests until the cluster has admitted this start of the node, or has rejected the node permanently.
+/// Sends join requests until the cluster has admitted this node's current process, or has rejected the node
+/// permanently.
 pub(super) async fn join(core: Arc<Core>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;

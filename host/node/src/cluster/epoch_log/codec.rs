@@ -46,7 +46,7 @@ pub(super) fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> R
     postcard::from_bytes(body(what, bytes)?).map_err(|error| CodecError::Body { what, error: error.to_string() })
 }
 
-/// Checks the format byte and returns the bytes after it.
+/// Checks the format version in the first byte of an encoded value, and returns the remaining bytes.
 fn body<'a>(what: &'static str, bytes: &'a [u8]) -> Result<&'a [u8], CodecError> {
     match bytes {
         [] => Err(CodecError::Empty(what)),
@@ -60,7 +60,8 @@ pub(super) fn encode_extended<T: Serialize, N: Serialize>(what: &'static str, va
     encode(what, &(value, new))
 }
 
-/// Decodes a message and its extension. A message from an older release has no extension, and gets the default.
+/// Decodes a message and the extra fields that newer releases append to it. If an older release sent the message, the
+/// extra fields get their default values.
 pub(super) fn decode_extended<T: DeserializeOwned, N: DeserializeOwned + Default>(
     what: &'static str,
     bytes: &[u8],
@@ -88,7 +89,8 @@ pub(super) fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Codec
         .map_err(|error| CodecError::Body { what: "state", error: error.to_string() })
 }
 
-/// The feature level of an encoded cluster state. The level is readable even if a newer release wrote the state.
+/// Reads the feature level (the cluster-wide protocol version) from an encoded cluster state. This works even if a
+/// newer release wrote the state.
 pub(super) fn level_of(state: &[u8]) -> Result<u32, CodecError> {
     split_level(state).map(|(level, _)| level)
 }

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 /// because they report the addresses of the rest.
 pub(super) const PROBES_MAX: usize = 64;
 
-/// The addresses at which members have actually responded. A member's address is valid until the epoch log records that
+/// The addresses at which members have actually responded. A member's address is valid until the Raft log records that
 /// the member has restarted.
 #[derive(Debug, Default)]
 pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);

@@ -44,7 +44,7 @@ pub enum ProposeError {
          data need no leader"
     )]
     NoLeader { voters: Vec<NodeId> },
-    /// The entry was not confirmed in time, but may still be applied later.
+    /// Raft did not confirm the proposed log entry before the timeout. The entry may still be applied later.
     #[error(
         "the configuration change was not confirmed in time and may still happen; check `mks epoch` before you repeat \
          it"

@@ -203,8 +203,8 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // The learner is slow to respond, and may be down. Release the semaphore permit while the call continues,
-            // so that large messages to other learners are not blocked.
+            // A semaphore limits how many large messages go to Raft learners at once. This learner is slow and may be
+            // down, so release its permit while its RPC continues. Other learners are then not blocked.
             drop(permit);
             call.await
         });

@@ -1,4 +1,4 @@
-//! The startup options and startup errors of the epoch log.
+//! The options and errors for starting the Raft log that replicates the cluster state.
 
 use super::wire::Wire;
 use mks_logic::cluster::Addresses;
@@ -69,7 +69,7 @@ impl Default for Timing {
     }
 }
 
-/// Why the epoch log did not start.
+/// The reason why this node could not start Raft.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// The data directory belongs to another node.
@@ -115,7 +115,8 @@ pub enum StartError {
         cluster: u128,
     },
     /// A seed node refused to say whether it belongs to a cluster. A cluster may already exist, so this node must not
-    /// create one. One possible cause is that this node has lost its disk, and so no longer has the cluster key.
+    /// create one. For example, a seed refuses if this node lacks the cluster's shared secret key, as after a disk
+    /// loss.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"

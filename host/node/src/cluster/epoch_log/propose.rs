@@ -1,4 +1,5 @@
-//! Proposes entries: the leader appends an entry to the log, and any other node forwards it to the leader.
+//! Functions that propose an entry to the Raft log. The leader appends the entry itself. Any other node forwards the
+//! entry to the leader.
 
 use super::interface::ProposeError;
 use super::shared::Core;

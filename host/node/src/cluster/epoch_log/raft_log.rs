@@ -24,7 +24,8 @@ use tracing::{info, warn};
 
 /// The size of one snapshot chunk on the wire.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
-/// The number of log entries between two snapshots, and the number that compaction keeps for lagging followers.
+/// Raft takes a snapshot every `SNAPSHOT_EVERY` log entries. Log compaction then keeps the last `ENTRIES_KEPT` of those
+/// entries for lagging followers.
 const SNAPSHOT_EVERY: u64 = 500;
 const ENTRIES_KEPT: u64 = 200;
 

@@ -81,7 +81,8 @@ pub(super) async fn run(core: Arc<Core>) {
 /// these times.
 struct Observed {
     epoch: (Epoch, Instant),
-    /// A counter of the membership changes requested so far, and the time when this node last saw the counter change.
+    /// The number of requests for a new ring so far, and when this node saw that number change. The leader computes the
+    /// new ring only after the number has stayed the same for a while.
     asked: (u64, Instant),
     /// When this node saw that all expected members had joined a new cluster.
     complete: Option<Instant>,
@@ -110,7 +111,7 @@ impl Observed {
     }
 }
 
-/// The next entry that the leader should propose to the epoch log, if any.
+/// Returns the next entry that the leader should propose to the Raft log, if any.
 async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<Entry> {
     let options = &core.options;
     if state.cluster == 0 {

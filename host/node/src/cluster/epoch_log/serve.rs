@@ -1,4 +1,4 @@
-//! Serves the epoch log's calls from other nodes.
+//! Serves other nodes' Raft RPCs, forwarded proposals, join requests and status requests.
 
 use super::admission;
 use super::codec::{decode, decode_extended, encode, encode_extended};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The most proposals and joins that a node serves concurrently. It rejects further ones as busy.
 pub(super) const SERVED_MAX: usize = 64;
-/// The size limit of an epoch log message between nodes. The largest valid messages are a snapshot chunk, and an entry
+/// The size limit of a Raft message between nodes. The largest valid messages are a snapshot chunk, and a log entry
 /// that assigns 16,384 partitions to 5 owners each.
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a received snapshot. The largest state (rings, members and keyspaces at their limits) is 2 MiB.

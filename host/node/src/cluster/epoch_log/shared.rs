@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
-/// The state that the epoch log's handle (`RaftLog`) shares with its background tasks.
+/// The state that the Raft log's handle (`RaftLog`) shares with its background tasks.
 pub(super) struct Core {
     pub(super) options: Options,
     pub(super) raft: Raft<TypeConfig>,
@@ -112,8 +112,8 @@ impl Core {
 /// Waits until the cluster state changes or `deadline` passes.
 pub(super) async fn changed(state: &mut watch::Receiver<Arc<State>>, deadline: Instant) {
     if let Ok(Err(_)) = timeout_at(deadline, state.changed()).await {
-        // The epoch log has stopped, and the calling task will soon be aborted. Sleep until the deadline, so that the
-        // caller does not busy-loop.
+        // Raft has stopped, and the calling task will soon be aborted. Sleep for the rest of the caller's timeout, so
+        // that the caller does not busy-loop.
         tokio::time::sleep_until(deadline).await;
     }
 }

@@ -27,7 +27,8 @@ pub trait Wire: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
 
-    /// Whether a connection to `address` reaches this node itself. Call this only before the epoch log has started.
+    /// Whether a connection to `address` reaches this node itself. Call this only before Raft and the peer server have
+    /// started, because the check closes connections that are waiting on this node's peer port.
     fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
@@ -146,7 +147,7 @@ impl From<CodecError> for ServeError {
     }
 }
 
-/// An epoch log message between members, wrapped with the id of the sender's cluster and the id of the recipient.
+/// A Raft RPC message between members, wrapped with the id of the sender's cluster and the id of the recipient.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Envelope<T> {
     pub(super) cluster: u128,
@@ -162,9 +163,10 @@ pub(super) type Propose = Envelope<Entry>;
 pub(super) enum Proposed {
     /// The entry was committed at `index`, and applying it returned `result`.
     Applied { result: Result<Applied, Refusal>, index: u64 },
-    /// The recipient is not the leader, or has no majority. The entry is not in the log.
+    /// The node that received the proposal is not the Raft leader, or has no majority. The proposed entry is not in the
+    /// Raft log.
     NotNow,
-    /// The entry was not confirmed in time, but may still be committed.
+    /// Raft did not commit and apply the proposed entry before the timeout. The entry may still be committed later.
     Unconfirmed,
 }
 
@@ -189,7 +191,7 @@ pub(super) struct Join {
 pub(super) enum Joined {
     /// The cluster has admitted the joining node.
     Admitted { cluster: u128, incarnation: Incarnation },
-    /// The node is rejected permanently.
+    /// The cluster has permanently rejected the node's join request.
     Refused(Refused),
     /// The node should retry its join request later. The string is the reason.
     Later(String),
@@ -243,6 +245,6 @@ pub(super) struct Process {
 pub(super) struct Release {
     /// The random id that the node's process chose at startup.
     pub(super) boot_id: u128,
-    /// The highest feature level that the release supports.
+    /// The highest feature level (protocol version) that the joining node's software supports.
     pub(super) level: u32,
 }

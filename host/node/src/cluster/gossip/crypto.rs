@@ -55,7 +55,7 @@ pub enum DropReason {
     TooLong,
     /// The format version is unknown.
     Version,
-    /// The header names another cluster.
+    /// The gossip datagram's header carries the id of another cluster.
     OtherCluster,
     /// The datagram claims to come from this node. Either another node uses the same id, or this node's own datagram
     /// was sent back.
@@ -69,7 +69,8 @@ pub enum DropReason {
     Replayed,
     /// Authentication failed: the sender has another key, or the datagram was modified.
     Forged,
-    /// The sender is new, and [`SENDERS_MAX`] senders are already tracked.
+    /// The gossip datagram was dropped because its sender is new, and this node already tracks the maximum of
+    /// [`SENDERS_MAX`] senders.
     Crowded,
     /// The send call failed: the socket's buffer is full, or the address is unreachable.
     NotSent,
@@ -252,7 +253,8 @@ impl Decryptor {
         Ok(Decrypted { from: claim.from, incarnation: claim.incarnation, data: payload })
     }
 
-    /// Parses the header and runs all checks that need no decryption.
+    /// Parses the header of a received gossip datagram. Runs all checks that are possible before the datagram is
+    /// decrypted.
     fn precheck(&self, header: &[u8]) -> Result<Claim, DropReason> {
         if header[0] != VERSION {
             return Err(DropReason::Version);

@@ -1,8 +1,8 @@
-//! Samples the latest write conflicts of each keyspace, for the dashboard.
+//! Collects recent examples (samples) of each keyspace's write conflicts, for the dashboard.
 //!
-//! A keyspace normally reports its conflicts only while an operator is testing a second resolver on it, called the
-//! shadow. To take a sample, this module makes the keyspace's own resolver the shadow for one commit or read. Between
-//! samples, conflicts have no extra cost.
+//! This module reuses the mechanism for testing a candidate resolver, which records conflicts to replay them on the
+//! candidate. To take a sample, the module registers the keyspace's active resolver as the candidate for one disk
+//! commit or read. Between samples, conflicts have no extra cost.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -14,11 +14,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The minimum time between two conflict samples of a keyspace.
+/// The dashboard shows examples of write conflicts. This is the minimum time between saving two examples from one
+/// keyspace.
 const PERIOD: Duration = Duration::from_millis(250);
 const SAMPLES_PER_KEYSPACE: usize = 8;
 
-/// The latest conflict samples of each keyspace.
+/// Recent examples of each keyspace's write conflicts, which the dashboard displays.
 #[derive(Debug, Default)]
 pub struct Conflicts(Mutex<BTreeMap<KeyspaceId, Latest>>);
 
@@ -37,10 +38,11 @@ impl Conflicts {
         all
     }
 
-    /// Makes each keyspace report its conflicts if the dashboard needs a new sample from it.
+    /// Turns on conflict recording in `settings` for each keyspace that is due to give the dashboard a new example
+    /// conflict.
     ///
-    /// A keyspace reports conflicts only while it has a shadow, which is a second resolver under test. If a keyspace
-    /// has no running shadow, this function sets the keyspace's own active resolver as the shadow.
+    /// Conflicts are recorded only for a keyspace that is testing a candidate resolver. So if no such test is running,
+    /// this function registers the keyspace's active resolver as the candidate.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,
@@ -55,8 +57,8 @@ impl Conflicts {
         }
     }
 
-    /// Saves the last conflict of a commit or read for the dashboard. Does nothing if the keyspace was sampled
-    /// recently.
+    /// Saves the last conflict in `trial` as an example for the dashboard. `trial` holds the conflicts that one disk
+    /// commit or one read has resolved. Does nothing if an example from the same keyspace was saved recently.
     pub(super) fn record(&self, trial: &Trial) {
         let (mut all, now) = (self.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {

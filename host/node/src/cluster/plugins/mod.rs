@@ -1,11 +1,11 @@
 //! Distributes uploaded plugins to this node, and loads them into the sandbox.
 //!
-//! The epoch log lists the plugins, the members that have them, and the keyspaces that use them. The sandbox runs them.
-//! This module connects the two:
+//! The Raft-replicated cluster state lists the plugins, the members that have them, and the keyspaces that use them.
+//! The sandbox runs the plugins. This module connects the two:
 //! - `registry` stores plugins on disk, checks them before a keyspace relies on them, and loads them.
 //! - `fetch` downloads plugins from other members in chunks.
-//! - `reconcile` is the task that keeps this node's plugins in line with the epoch log.
-//! - `shadows` runs plugins on trial, and compares their results with those of the active plugins.
+//! - `reconcile` is the task that keeps this node's plugins in line with the cluster state.
+//! - `shadows` dry-runs candidate plugins, and compares their results with those of the active plugins.
 //!
 //! This module does not decide which keyspace uses which plugin. Compiled native code is never sent over the network.
 

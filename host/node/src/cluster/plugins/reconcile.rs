@@ -23,15 +23,16 @@ use tokio::time::Instant;
 
 /// The node checks at least this often whether a plugin must be downloaded, deleted or quarantined.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The first and the longest pause of the exponential backoff after a failed fetch or proposal.
+/// The first and the longest pause of the exponential backoff after a plugin download, or a Raft proposal about a
+/// plugin, has failed.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// The time between two checks that the plugin files still exist.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The most members that one plugin download tries, so that it does not delay other plugins for long.
 const SOURCES_MAX: usize = 8;
-/// Plugin files that the epoch log does not list are deleted this long after the node starts. The delay lets this node
-/// first catch up with the log, which may list recent uploads.
+/// This long after startup, the node deletes the plugin files that the cluster state does not list. The delay lets the
+/// node first catch up with the Raft log, which may contain recent plugin uploads.
 const ORPHAN_DELAY: Duration = Duration::from_secs(600);
 
 /// Downloads and deletes this node's plugins to match the cluster state. Runs until Raft stops.
@@ -108,8 +109,8 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined plugin, because it is never called. Also, each download is followed by
-            // tests, and the plugin may be quarantined precisely because it failed them.
+            // Don't download a quarantined (disabled) plugin, because it is never called. Also, this node tests each
+            // plugin that it downloads, and this plugin may already have failed those tests.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -231,8 +232,8 @@ impl Reconciler {
         self.quarantined = quarantined.map(|(hash, _)| *hash).collect();
     }
 
-    /// Proposes a plugin's quarantine to the epoch log. If `may_end` is true and the plugin was never in quarantine
-    /// before, the quarantine is temporary.
+    /// Proposes a Raft entry that quarantines a plugin, which disables it on all nodes. The quarantine is temporary if
+    /// `may_end` is true and the plugin was never quarantined before.
     async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
         let (node, reason) = (self.me, sanitize(reason));

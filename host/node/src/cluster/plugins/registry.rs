@@ -61,7 +61,8 @@ pub enum PluginError {
     /// The plugin is built into this node.
     #[error("this plugin is part of every node; use it as {0:?}, without a version")]
     Builtin(&'static str),
-    /// The plugin is built into the binary of another node.
+    /// The upload was rejected because it is identical to a built-in plugin of another node's build. Keyspaces already
+    /// use that plugin under its built-in name.
     #[error(
         "this plugin ships with the build of another node, and keyspaces use it; name it as they do, without a version"
     )]
@@ -428,8 +429,8 @@ impl Plugins {
         Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role })
     }
 
-    /// Deletes a plugin that the epoch log no longer lists: its file, its instances in the sandbox, and its compiled
-    /// code.
+    /// Deletes a plugin that was removed from the cluster state: its file, its instances in the sandbox, and its
+    /// compiled code.
     pub(super) fn discard(&self, hash: ResolverHash) {
         if self.uploads_under_way().contains(&hash) {
             return;

@@ -19,11 +19,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The most commits and reads that can be queued for replay on candidate plugins (plugins on trial).
+/// The maximum length of the queue for dry runs of candidate plugins, which operators test before activating them. Each
+/// item holds the plugin calls of one disk commit or one read.
 const TRIALS_MAX: usize = 16;
-/// The size limit of all input that is queued for plugins on trial. A single read can have megabytes of siblings.
+/// The size limit of all input that is queued for dry runs of candidate plugins. A count limit is not enough, because a
+/// single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// After a plugin on trial has failed, it is not called for this long.
+/// After a candidate plugin has failed in a dry run, its dry runs are skipped for this long.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
 /// Calls plugins in a dry run, whose results affect no data.
@@ -36,14 +38,14 @@ impl<T: Resolve + DataTypes> DryRunner for T {}
 pub struct Shadows {
     runner: Arc<dyn DryRunner>,
     settings: ArcSwap<Settings>,
-    /// The queue to the thread that runs plugins on trial. `None` while no keyspace has such a plugin.
+    /// The queue to the thread that dry-runs candidate plugins. `None` while no keyspace is testing a candidate.
     queue: Mutex<Option<SyncSender<Trial>>>,
     shared: Arc<Shared>,
-    /// The latest conflicts of all keyspaces.
+    /// A small collection of recent write conflicts from each keyspace, which the dashboard shows as examples.
     pub conflicts: Conflicts,
 }
 
-/// The state that is shared with the thread that runs plugins on trial.
+/// The state that is shared with the thread that dry-runs candidate plugins on real conflicts.
 #[derive(Default)]
 struct Shared {
     results: Mutex<TrialLog>,
@@ -76,7 +78,8 @@ impl Shadows {
         &*self.runner
     }
 
-    /// Reads from the cluster state which plugins are on trial, and starts or stops the thread that runs them.
+    /// Reads from the cluster state which candidate plugins operators are testing. Starts or stops the thread that
+    /// dry-runs those plugins.
     pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
@@ -94,11 +97,11 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the shadow plugin of each keyspace, for one commit or read. A shadow is a candidate plugin that gets the
-    /// same input as the active plugin, but affects no data.
+    /// Returns the candidate plugin that each keyspace is testing, for use in one disk commit or read. A candidate gets
+    /// the same input as the active plugin, but affects no data.
     ///
-    /// Only a keyspace with a shadow reports its conflicts. So when the dashboard needs a sample conflict, a keyspace
-    /// without a shadow gets its own active resolver as the shadow.
+    /// Only keyspaces in the result record their conflicts. So the result also includes each keyspace from which the
+    /// dashboard needs an example conflict. Its active plugin then stands in as the candidate.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -120,7 +123,8 @@ impl Shadows {
         }
     }
 
-    /// If the keyspace has a plugin on trial, queues a read's plugin call for replay on that plugin.
+    /// Takes a call that a read has made to the keyspace's active plugin. If the keyspace is testing a candidate
+    /// plugin, queues the same call as a dry run on the candidate.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
         let trial = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
@@ -142,8 +146,8 @@ impl Shadows {
         self.shared.results().of(keyspace).cloned()
     }
 
-    /// Queues calls for replay on a plugin that is on trial. Gives the calls back if the queue is full, or if the
-    /// replay thread is not running.
+    /// Queues recorded calls of a keyspace's active plugin, so that a background thread can repeat them on a candidate
+    /// plugin. Gives the calls back if the queue is full, or if that thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };

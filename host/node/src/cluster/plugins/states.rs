@@ -20,7 +20,7 @@ const TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Unreadable {
     pub key: Key,
-    /// The data type's error message.
+    /// The error message that the CRDT plugin gave when it failed to read the stored value.
     pub reason: String,
 }
 
@@ -49,7 +49,7 @@ impl Plugins {
             match self.sandbox().view(data_type, &states, &"".into()) {
                 Ok(_) => tried += 1,
                 // These errors mean that the node is busy or can't run the plugin, not that the stored value is
-                // unreadable. Stop testing further values.
+                // unreadable. Skip the remaining sampled values.
                 Err(TypeError::NoSpace(_) | TypeError::Unknown(_) | TypeError::Quarantined(_)) => break,
                 Err(TypeError::Failed(reason) | TypeError::Refused(reason)) => return Err(Unreadable { key, reason }),
             }

@@ -20,7 +20,8 @@ impl Format {
         }
     }
 
-    /// The format that an `Accept` header prefers. OpenMetrics if the header names neither.
+    /// Returns the metrics format that an `Accept` header prefers: Prometheus text or OpenMetrics. The default is
+    /// OpenMetrics.
     #[must_use]
     pub fn accepted(accept: &str) -> Self {
         let offer = |range: &str| {

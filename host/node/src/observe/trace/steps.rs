@@ -34,7 +34,7 @@ struct Open {
     since: Instant,
 }
 
-/// The open spans of the event loop.
+/// The tracing spans that the event loop has started and not yet ended.
 #[derive(Debug)]
 pub(crate) struct Steps {
     tracer: Tracer,
@@ -69,7 +69,8 @@ impl Steps {
         };
     }
 
-    /// Starts or ends a span for an effect of the state machine. Returns the trace context for an outgoing message.
+    /// Traces an action that the node's state machine has requested. Sending a request to a peer, or queuing a disk
+    /// job, starts a span. Sending a reply ends the request's span. Returns the trace context for an outgoing message.
     pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
         let (job, name) = match effect {
             Effect::Send { to, message } if message.is_answer() => {

@@ -11,12 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time that plugins may take in one commit while several keyspaces are receiving writes.
+/// The total time budget for merge plugins in one group commit to disk, while several keyspaces are receiving writes.
+/// It is short, because all keyspaces share one writer thread, which also runs the plugins.
 const SLICE: Duration = Duration::from_millis(2);
-/// The time that plugins may take in one commit while only one keyspace is receiving writes.
+/// The total time budget for merge plugins in one group commit to disk, while only one keyspace is receiving writes. It
+/// is generous, because no other keyspace is waiting for the writer thread.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
-/// A plugin counts as slow if it runs this long in one commit. Its keyspace's writes then pause, so that other
-/// keyspaces can write.
+/// Merge plugins run on the writer thread during a group commit to disk. A plugin counts as slow if it runs this long
+/// in one commit. Its keyspace's writes then pause, so that other keyspaces can write.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
 /// A keyspace with a slow plugin is throttled: its writes pause after each commit. The pause is the plugin's run time
 /// multiplied by this factor.
@@ -24,12 +26,12 @@ const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A keyspace counts as busy for this long after its last write.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
-/// The initial estimate of a plugin's run time per write. The estimate is deliberately high, so that a keyspace's first
-/// commit contains only one write.
+/// The initial estimate of a plugin's run time per write. It deliberately equals the whole plugin time budget of a
+/// group commit, so that a keyspace's first commit contains only one write.
 const COST_INITIAL: Duration = SLICE_ALONE;
 /// After a keyspace has been idle for this long, the scheduler drops its write queue and its timing statistics.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The most writes that the scheduler releases for one commit.
+/// The maximum number of queued writes that go into one group commit to disk.
 const WRITES_MAX: usize = 512;
 
 /// The queued writes of one keyspace, with the timing data that decides when they are committed.
@@ -112,8 +114,9 @@ impl WriteScheduler {
         self.queues.values().filter_map(|queue| queue.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
 
-    /// Updates the scheduler after a commit. Re-estimates each keyspace's plugin time per write, and pauses the slow
-    /// keyspaces. `took` holds each plugin's run time during the commit.
+    /// Records the plugins' run times after a group commit to disk. Re-estimates each keyspace's plugin time per write,
+    /// and delays the next writes of keyspaces whose plugin was slow. `took` holds each plugin's run time during the
+    /// commit.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
         let mut per_plugin: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut per_keyspace: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();
@@ -129,8 +132,8 @@ impl WriteScheduler {
                 continue;
             }
             let queue = self.queue(now, keyspace);
-            // Update the estimate of the plugin's run time per write. A higher measurement replaces the estimate at
-            // once. A lower one reduces the estimate by at most half per commit.
+            // Update the estimated run time per write of this keyspace's merge plugin. A higher measurement replaces
+            // the estimate at once. A lower one at most halves the estimate with each group commit.
             queue.cost = each.max(queue.cost / 2);
             queue.last_used = now;
             queue.paused_until = if all < SLOW_THRESHOLD { now } else { now + (all * PAUSE_FACTOR).min(PAUSE_MAX) };
