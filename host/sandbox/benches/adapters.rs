@@ -71,7 +71,8 @@ fn pack<A: ValueAdapter>(c: &mut Criterion, sandbox: &Sandbox, name: &'static st
     group.finish();
 }
 
-/// Measures the cost of crossing the sandbox boundary, with an adapter that leaves the values uncompressed.
+/// Measures the cost of crossing the sandbox boundary. Uses the compression plugin with a size threshold that no value
+/// reaches, so the plugin does no work.
 fn boundary(c: &mut Criterion, sandbox: &Sandbox) {
     let options = vec![("from".into(), "1 MiB".into())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };

@@ -25,7 +25,8 @@ const MEMTABLES_FULL_MAX: u64 = 7;
 /// The number of worker threads that a storage adapter may configure for a storage engine.
 const WORKERS: std::ops::RangeInclusive<u32> = 2..=64;
 
-/// A storage adapter that has accepted its options.
+/// A loaded and configured storage adapter: a plugin that selects the storage engine, transforms stored values, or does
+/// both.
 #[derive(Clone, Debug)]
 pub struct OpenedAdapter {
     pub info: AdapterInfo,
@@ -71,8 +72,8 @@ fn call_error(deadline: Deadline, name: &str, store: &Store<HostState>, error: &
     SandboxError::Failed { component: name.to_owned(), reason: deadline.explain_call(store, error) }
 }
 
-/// Loads a storage adapter or a storage engine. An adapter's `open` runs in a new instance, and its result is
-/// validated.
+/// Loads a storage plugin, which is either a storage engine or an adapter. For an adapter, calls its `open` function in
+/// a new WebAssembly instance, and validates the engine name and settings that it returns.
 pub(crate) fn open(
     adapters: Adapters<'_>,
     source: &AdapterSource,

@@ -28,12 +28,13 @@ const FORMAT: &str = "my-key-store plugin cache 1";
 /// The result of verifying the native code cache at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CacheState {
-    /// All cached files match their recorded hashes. A newly created cache also counts as intact.
+    /// The cache of compiled plugin code was intact: every file matched its recorded hash. A newly created cache also
+    /// counts as intact.
     Intact,
     /// The cached files did not match their recorded hashes. The affected plugins are compiled again on their next use.
     Repaired {
-        /// The sorted names of the files that were deleted from the cache. The list can be empty, for example if only
-        /// the cache's file of hashes (the fingerprint) was damaged.
+        /// The sorted names of the compiled plugin files that were deleted because they failed verification. The list
+        /// can be empty, for example if only the file that lists the expected hashes was damaged.
         removed: Vec<String>,
     },
 }
@@ -117,8 +118,8 @@ impl Cache {
         let kept = dir_lock.and_then(|_dir_lock| {
             write_atomic(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
-            // Record the hash of the new file only. Another cached file may have become corrupt, and recording its
-            // current hash would hide the corruption.
+            // In the cache's list of file hashes, update only the entry for the native code that was just written.
+            // Another file may have become corrupt, and saving its current hash would hide the corruption.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
@@ -184,7 +185,7 @@ impl Cache {
         }
         let tree = Tree::of(&self.native)?;
         let record = tree.to_text();
-        // Write the file of hashes (the fingerprint) if its content changed. A failed write is logged and ignored,
+        // Save the list of the compiled plugin files' hashes, if it has changed. A failed write is logged and ignored,
         // because a full disk must not prevent the node from starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_atomic(&self.record, record.as_bytes())
@@ -265,7 +266,8 @@ impl Tree {
         text
     }
 
-    /// Parses a `fingerprint` file. Returns `None` if the text is not in the expected format.
+    /// Parses the `fingerprint` file, which lists the hash of each file in the cache of compiled plugins. Returns
+    /// `None` if the text is not in the expected format.
     fn from_text(text: &str) -> Option<Self> {
         let mut lines = text.strip_suffix('\n')?.split('\n');
         if lines.next() != Some(FORMAT) {

@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 
 const EXTENSION: &str = "wasm";
 
-/// The components in the plugin directory of a node, each in a file that is named by its hash.
+/// A node's on-disk store of plugin binaries (WebAssembly components). Each file is named by the hash of its content.
 #[derive(Debug)]
 pub struct Components {
     directory: PathBuf,
-    /// The directory for built-in components. They are kept apart because they do not count as uploaded plugins.
+    /// The directory for the files of built-in plugins. They are kept apart from uploaded plugins, because the limits
+    /// on uploads do not apply to them.
     builtin: PathBuf,
 }
 
@@ -46,7 +47,8 @@ impl Components {
         Ok((components, removed))
     }
 
-    /// Reads a component. Returns `None` if the file is missing or corrupt, and deletes a corrupt file.
+    /// Reads the WebAssembly file of the plugin with this hash. Returns `None` if the file is missing or corrupt, and
+    /// deletes a corrupt file.
     ///
     /// # Errors
     /// When the disk can't be read.

@@ -24,20 +24,20 @@ use std::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::{InstancePre, Linker};
 
-/// The interface that makes a component a data type.
+/// The WIT interface that every CRDT plugin must export.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.1.0");
 /// The WIT interface of delta CRDTs. Such a plugin computes what a peer is missing from a summary of the peer's state.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
-/// The maximum number of states in one `merge` call.
+/// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
 pub const STATES_MAX: usize = 64;
-/// One plugin call merges several CRDT states only up to this total size. Above it, each call merges in one state,
-/// because the plugin's memory is freed only when a call ends.
+/// The limit on the total size of the CRDT states that one plugin call merges. Larger states are merged two at a time,
+/// in separate calls, because the plugin's memory is freed only when a call ends.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
 /// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// Converts the size of a CRDT state into an equivalent number of conflicts, at this many bytes per conflict. The
-/// circuit breaker needs that number, because its threshold for a slow call grows with the number of conflicts.
+/// A plugin that is too slow gets suspended. The threshold for a slow call is defined per conflict resolved, but CRDT
+/// calls have no conflicts to count. So this many bytes of CRDT state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
 /// needs less than 100 bytes per input byte.
@@ -116,7 +116,7 @@ impl From<DataTypeError> for TypeError {
     }
 }
 
-/// Calls of a data type since it was loaded.
+/// Counters of the calls into a CRDT plugin since the plugin was loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DataTypeCounters {
     /// The total number of calls into the plugin.
@@ -132,8 +132,9 @@ pub(crate) struct Bounds {
     pub(crate) deadline_ms: u64,
     /// The size limit for a client's CRDT operation, and for a CRDT state that an operation has made larger.
     pub(crate) state_bytes_max: usize,
-    /// The memory limit for an operation that makes a CRDT state larger, in bytes. Other plugin calls get this amount
-    /// plus an allowance for their input.
+    /// The most plugin memory, in bytes, that an operation may use if it makes a CRDT state larger. Other calls, such
+    /// as merges, must work on states that already exist. They get this amount plus an allowance for the size of their
+    /// input.
     pub(crate) growth_bytes_max: usize,
     /// The upper limit on the memory of any instance.
     pub(crate) memory_bytes_max: usize,

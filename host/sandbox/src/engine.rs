@@ -29,7 +29,7 @@ const RESERVATION_BYTES: u64 = 4 << 30;
 const CORE_INSTANCES_MAX: u32 = 64;
 /// One component may have at most this many WebAssembly memories, and at most this many tables.
 const MEMORIES_MAX: u32 = 4;
-/// The maximum number of entries (function pointers) in one table.
+/// The maximum number of entries (function pointers) in one WebAssembly table.
 const TABLE_ELEMENTS_MAX: usize = 10_000;
 /// The text with which a core dump starts in the cause chain of a wasmtime error.
 const DUMP: &str = "wasm coredump";
@@ -242,7 +242,8 @@ impl Deadline {
     /// machine must not cause the plugin to be rejected.
     pub(crate) const LOADING: Self = Self::new(2_000);
 
-    /// Creates a deadline of at least `ms` milliseconds and at most two ticks more.
+    /// Creates a deadline of at least `ms` milliseconds. Rounding to wasmtime's 5 ms timer ticks adds at most two
+    /// ticks.
     pub(crate) const fn new(ms: u64) -> Self {
         // The timer's current tick may be about to end, so add one tick to guarantee at least `ms` milliseconds.
         let ticks = ms.div_ceil(TICK.as_millis() as u64);
@@ -254,7 +255,8 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// Returns the timer ticks until the host first checks a plugin call's CPU time: half of the call's deadline.
+    /// Returns the number of timer ticks from the start of a plugin call to the first check of its CPU time. That check
+    /// comes halfway through the call's time limit.
     const fn first_check(self) -> u64 {
         self.ticks / 2
     }
@@ -295,7 +297,8 @@ impl Deadline {
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
-    /// The thread's CPU time, sampled when half of the call's deadline had passed.
+    /// The thread's CPU time halfway through the plugin call's time limit. Later checks compare with this value, to
+    /// tell a busy plugin from a thread that was starved of CPU.
     since: Option<Duration>,
     checks: u32,
 }
@@ -310,9 +313,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // Interrupt the plugin only if it has really been running. Its CPU time since the first deadline check must be
-        // at least half of the interval between checks (`rest` ticks). Requiring the full interval would be too strict,
-        // because ticks are coarse and arrive late under load.
+        // A plugin call is checked halfway to its deadline, and then every `rest` ticks. Interrupt the call only if it
+        // has really been running: since the first check, it must have used at least `rest / 2` ticks of CPU time.
+        // Requiring all `rest` ticks would be too strict, because ticks are coarse and arrive late under load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;

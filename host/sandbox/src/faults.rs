@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 /// A plugin is suspended when it fails on this number of different keys within [`WINDOW`].
 pub(crate) const FAULTS_MAX: usize = 5;
-/// Failures caused by client operations suspend a plugin only if they come from at least this number of connections.
+/// When a plugin fails on clients' operations, the node disables the plugin only if those operations came from at least
+/// this number of client connections.
 const CONNECTIONS_MIN: usize = 2;
 /// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -26,13 +27,14 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// The CPU time per second that a plugin may spend in slow calls. If the plugin uses more, the circuit breaker records
 /// one failure.
 const SLOW_MAX: Duration = Duration::from_millis(250);
-/// The sliding window in which the CPU time of slow calls is added up.
+/// The sliding window over which the CPU time of a plugin's slow calls is summed. A sum above `SLOW_MAX` counts as a
+/// plugin failure.
 const SECOND: Duration = Duration::from_secs(1);
 /// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high write rate
 /// and not a slow plugin, so the circuit breaker ignores them.
 const SLOW: Duration = Duration::from_millis(1);
-/// A resolver call counts as slow if it uses at least [`SLOW`] of CPU time per `CONFLICTS_PER_SLOW` conflicts. So a
-/// larger batch may take longer.
+/// One call to a conflict resolver plugin handles a batch of conflicts, and a larger batch may take longer. The
+/// threshold for a slow call is [`SLOW`] for every `CONFLICTS_PER_SLOW` conflicts in the batch.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
@@ -58,7 +60,8 @@ struct Recent {
     /// The plugin's recent failures. Each entry has the time of the failed call, and the hashes of the record keys in
     /// that call. No key appears in two entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
-    /// The client connections whose operations made the plugin fail, each with the time of its latest failure.
+    /// The client connections that recently sent a CRDT operation on which this plugin failed, each with the time of
+    /// its latest failure. They are tracked so that a single connection can't get the plugin suspended.
     connections: BTreeMap<u64, Instant>,
     /// The end time and the CPU time of each recent slow call.
     slow: VecDeque<(Instant, Duration)>,
@@ -89,7 +92,8 @@ impl Faults {
         }
     }
 
-    /// Runs `call`, which handles `conflicts` conflicts and blocks the writer thread, and records its CPU time.
+    /// Runs the plugin call `call` and records its CPU time, because a slow call blocks the writer thread. `conflicts`
+    /// is the number of conflicts that the call resolves.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         let (begun, work) = (Instant::now(), ThreadTime::now());
         let answer = call();
@@ -101,8 +105,8 @@ impl Faults {
         answer
     }
 
-    /// Records the CPU time of a plugin call that ended at `now`. If the plugin's slow calls exceed their CPU budget,
-    /// also records a failure.
+    /// Records the CPU time of a plugin call that ended at `now`, if the call was slow (at least `SLOW`, or more for a
+    /// large batch). Also records a failure if the slow calls of the last second add up to more than `SLOW_MAX`.
     fn record_work(&self, now: Instant, conflicts: usize, work: Duration) {
         if work < SLOW * (conflicts / CONFLICTS_PER_SLOW).max(1) as u32 {
             return;
@@ -167,8 +171,8 @@ mod tests {
         assert!(!faults.is_suspended());
     }
 
-    /// Feeds `failures` to a new circuit breaker, and returns whether it suspends the plugin. Each failure lists the
-    /// hashes of the affected keys, and the client's connection.
+    /// Feeds simulated plugin failures to a new circuit breaker, and returns whether the breaker trips. Each failure is
+    /// a pair: the hashes of the keys in the failed call, and the id of the client connection that caused it, if any.
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {

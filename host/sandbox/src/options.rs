@@ -12,20 +12,20 @@ pub struct SandboxOptions {
     pub resolver_deadline_ms: u64,
     /// The deadline for one call of a storage adapter while the node starts, in milliseconds.
     pub adapter_deadline_ms: u64,
-    /// The deadline for an adapter to transform one group commit or one page of a scan (up to about 1 MiB), in
-    /// milliseconds.
+    /// The deadline, in milliseconds, for a compression or encryption plugin to process one batch of values. A batch is
+    /// the values of one group commit, or one page of a scan (up to about 1 MiB).
     pub values_deadline_ms: u64,
     /// The deadline for one call of a storage engine other than `open`, in milliseconds.
     pub engine_deadline_ms: u64,
-    /// The deadline for one call of a data type, in milliseconds. Calls with large states get more time.
+    /// The deadline for one call into a CRDT plugin, in milliseconds. Calls with large states get more time.
     pub data_type_deadline_ms: u64,
     /// The size limit, in bytes, for a CRDT operation or query that a client sends. The limit also applies to a CRDT
     /// state that an operation has made larger.
     pub state_bytes_max: usize,
-    /// The memory limit of a data type's plugin instance, in bytes. Must be a multiple of 64 KiB.
+    /// The memory limit of a CRDT plugin's instance, in bytes. Must be a multiple of 64 KiB.
     ///
-    /// An operation that makes a CRDT value larger may use only `instance_bytes_max` of this memory. That leaves enough
-    /// memory to merge diverged copies of the value later.
+    /// An operation that makes a CRDT value larger has a lower limit, the separate setting `instance_bytes_max`. That
+    /// leaves enough memory to merge diverged copies of the value later.
     pub data_type_bytes_max: usize,
     /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,

@@ -1,10 +1,11 @@
-//! The input and output types of storage adapter plugins. The output selects and configures a native storage engine.
+//! The input and output types of a storage adapter's `open` function. A storage adapter is a plugin that can turn the
+//! operator's options into a choice of native storage engine and its settings.
 
 use mks_logic::port::ResolverHash as ContentHash;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Where an adapter comes from.
+/// Where to load a storage plugin from: the node's own binary, or a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdapterSource {
     /// A built-in plugin: `fjall`, `rocksdb`, `compress`, `encrypt`, or the storage engine `bitcask`.
@@ -20,9 +21,9 @@ pub struct StoragePlan {
     pub engine: String,
     /// The adapter's name.
     pub adapter: String,
-    /// The adapter's version.
+    /// The version of the plugin (storage adapter) that chose this storage engine and its settings.
     pub version: String,
-    /// The content hash (BLAKE3) of the adapter.
+    /// The content hash (BLAKE3) of the plugin that chose this storage engine and its settings.
     pub hash: ContentHash,
     pub tuning: Tuning,
 }
@@ -53,8 +54,8 @@ pub enum Compression {
 pub struct AdapterConfig {
     /// The options that the operator has set for the adapter, as (name, value).
     pub options: Vec<(String, String)>,
-    /// The contents of the secret files, by their names in the config. Only the adapter receives them; they are never
-    /// logged.
+    /// The contents of the secret files, such as encryption keys, by their names in the config. Only the storage plugin
+    /// receives them, and they are never logged.
     pub secrets: Vec<(String, Vec<u8>)>,
     /// The memory limit for cache and memtables, in bytes.
     pub memory_budget: u64,
@@ -70,6 +71,6 @@ impl fmt::Debug for AdapterConfig {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AdapterInfo {
     pub name: String,
-    /// The human-readable version.
+    /// The storage plugin's release version, in human-readable form.
     pub version: String,
 }

@@ -18,7 +18,8 @@ use wasmtime::component::{HasSelf, InstancePre, Linker};
 
 /// The WIT interface that every resolver plugin must export.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve@0.1.1");
-/// The interface of resolvers that inspect values.
+/// The WIT interface that a conflict resolver plugin exports if it reads the siblings' values, and not only their
+/// metadata.
 const SETTLE: Interface = Interface("my-key-store:resolver/settle@0.1.1");
 /// The import through which a resolver reads values.
 pub(crate) const SIBLINGS: Interface = Interface("my-key-store:resolver/siblings@0.1.1");
@@ -72,8 +73,8 @@ pub(crate) enum Reuse {
 /// The deadline of a read-time resolver grows by one millisecond for this many bytes of conflicting values. For
 /// comparison, a JSON merge in JavaScript processes that amount in a third of a millisecond.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
-/// The bytes of conflicting values that add one millisecond to the deadline of a write-time resolver. Such a resolver
-/// gets less time than a read-time resolver, because it blocks the only writer thread.
+/// A conflict resolver that runs at write time gets one extra millisecond for every `BYTES_PER_MS_AT_WRITE` bytes of
+/// conflicting values. It gets less time than a read-time resolver, because it blocks the only writer thread.
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
 /// A loaded resolver plugin.
@@ -84,7 +85,8 @@ pub struct Resolver {
     engine: SharedEngine,
     component: InstancePre<HostState>,
     resolve: resolve::GuestIndices,
-    /// Set if the resolver inspects values.
+    /// The plugin's `settle` export, which resolves a conflict by reading the siblings' values. `None` if the plugin
+    /// decides from version metadata alone.
     settle: Option<settle::GuestIndices>,
     moment: Moment,
     deadline: Deadline,
@@ -103,7 +105,7 @@ pub struct Resolver {
     instances: AtomicU64,
 }
 
-/// One instance of a resolver.
+/// One WebAssembly instance of a conflict resolver plugin.
 pub(crate) struct Instance {
     store: Store<HostState>,
     resolve: resolve::Guest,
@@ -353,8 +355,8 @@ impl Resolver {
         };
         let deadline = self.deadline.extended((values.bytes() / bytes_per_ms) as u64);
         deadline.start(store);
-        // Limit the size of the resolver's output. The limit covers the largest allowed merged value, the indexes of
-        // the versions to keep, and a safety margin.
+        // Limit the size of the result that the conflict resolver plugin returns. The limit covers the largest allowed
+        // merged value, the indexes of the versions to keep, and a safety margin.
         store.set_hostcall_fuel(merged_bytes_max.saturating_add(SLACK_BYTES).saturating_add(rows * 16));
         store.data_mut().siblings = Some(Siblings::new(values));
         let verdict = settle.call_by_value(&mut *store, &siblings);

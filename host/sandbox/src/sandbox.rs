@@ -25,7 +25,8 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// The siblings of one merge may fill at most 1/`MERGE_SHARE` of a plugin instance's memory.
+/// Limits the input of one call to a merge plugin. The sibling values together may be at most the plugin instance's
+/// memory limit divided by this number.
 const MERGE_SHARE: usize = 4;
 
 /// The names of the WIT interfaces of all kinds of plugins. A plugin must export one of them. Used in error messages.
@@ -40,7 +41,8 @@ const ALLOWED: &[Interface] = &[resolver::SIBLINGS, storage_engine::FILES];
 pub enum Plugin {
     Resolver(Box<Resolver>),
     DataType(Box<DataType>),
-    /// A storage adapter. [`Sandbox::plan`] returns the storage engine and the settings that the adapter selects.
+    /// A storage adapter: a plugin that can turn the operator's options into a choice of native storage engine and its
+    /// settings. [`Sandbox::plan`] returns that choice.
     Adapter(AdapterInfo),
     /// A storage engine.
     Engine(Arc<StorageEngine>),
@@ -62,7 +64,7 @@ pub struct Sandbox {
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
     engines: EngineRuntime,
-    /// The number of times that each adapter was opened. The map has one entry per adapter that the node has opened.
+    /// The number of times that each storage plugin was loaded and configured, by plugin name.
     adapter_calls: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -161,7 +163,8 @@ impl Sandbox {
         &self.cache_state
     }
 
-    /// Installs a resolver, which gets a fresh instance for every batch. Installing the same bytes again has no effect.
+    /// Installs a conflict resolver plugin, which gets a fresh WebAssembly instance for every batch of conflicts.
+    /// Installing the same bytes again has no effect.
     ///
     /// `source` names the component in error messages, for example by its path.
     ///
@@ -186,8 +189,9 @@ impl Sandbox {
         Ok(hash)
     }
 
-    /// Installs a built-in plugin, which may come from another node's binary. Built-in plugins do not count towards the
-    /// limits on uploaded plugins, and are never suspended. Installing the same bytes again has no effect.
+    /// Installs a built-in plugin. Its bytes may come from a peer that runs another release, as in a rolling upgrade.
+    /// Built-in plugins do not count towards the limits on uploaded plugins, and are never suspended. Installing the
+    /// same bytes again has no effect.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid plugin for `role`.
@@ -414,7 +418,8 @@ impl Sandbox {
     /// Opens a storage adapter, which selects a storage engine, intercepts values, or does both.
     ///
     /// # Errors
-    /// Fails if the adapter can't be loaded, rejects its options or secrets, traps, or returns an invalid plan.
+    /// Fails if the adapter can't be loaded, rejects its options or secrets, traps, or returns invalid storage engine
+    /// settings.
     pub fn adapter(&self, source: &AdapterSource, config: &AdapterConfig) -> Result<OpenedAdapter, SandboxError> {
         let opened = adapter::open(self.adapters(), source, config)?;
         let mut calls = self.adapter_calls.lock().unwrap_or_else(PoisonError::into_inner);

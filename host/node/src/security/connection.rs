@@ -147,8 +147,8 @@ impl Security {
         let certificate = stream.certificate()?;
         let (security, key) = (Arc::clone(self), certificate.key);
         stream.end_when(async move {
-            // Wait before the first revocation check, which may close the connection. A client with a revoked
-            // certificate then has time to receive an error response.
+            // Wait one period before the first check, which closes the connection if the certificate is revoked. The
+            // client's first requests can then fail with an explanatory error, instead of a bare disconnect.
             sleep(REVOCATION_PERIOD).await;
             while !security.is_revoked(key) {
                 sleep(REVOCATION_PERIOD).await;

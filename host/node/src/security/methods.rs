@@ -13,8 +13,8 @@ pub(super) enum Rule {
     Login,
     /// Any authenticated user may call the method.
     User,
-    /// The caller needs a right on the request's keyspace. The handler parses the request first, and then checks the
-    /// right.
+    /// The caller needs a permission on the keyspace that the request names. The method's handler checks this after it
+    /// has parsed the request.
     Keyspace,
     /// The caller needs the given cluster-wide right.
     Cluster(Right),
@@ -67,7 +67,8 @@ const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
 /// Looks up a gRPC method and its access rule at compile time. The build fails if [`METHODS`] does not list `path`.
 const fn grpc_method(path: &str) -> &'static Method {
     let mut index = 0;
-    // Compare with `eq_ignore_ascii_case`, because a `const fn` can't use `==` on strings.
+    // A `const fn` can't use `==` on strings, so compare the paths with `eq_ignore_ascii_case`. Ignoring case is only a
+    // side effect.
     while !METHODS[index].path.eq_ignore_ascii_case(path) {
         index += 1;
         assert!(index < METHODS.len(), "a gRPC method has no access rule; add it to METHODS");

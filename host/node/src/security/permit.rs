@@ -36,8 +36,8 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// The access control mode for this call. It is normally the cluster's mode. But this node's settings, or a method
-    /// that manages users, can force the mode `On`, which enforces rights.
+    /// Whether and how permissions are enforced for this call. This is normally the cluster-wide mode. It is `On`
+    /// (enforced) if this node's settings require that, or if the RPC manages users.
     mode: Mode,
     /// Whether this node's cluster state is recent enough to look up the caller's rights. A joining node replays the
     /// Raft log, whose early states have no users yet. So the node trusts a state only if that state includes the

@@ -11,7 +11,7 @@ pub(super) struct Recent<K, V>(BTreeMap<K, Used<V>>);
 #[derive(Debug, Default)]
 pub(super) struct Used<V> {
     pub(super) value: V,
-    /// The time of the last use, in Unix milliseconds.
+    /// When this map entry was last used, in Unix milliseconds.
     pub(super) last_ms: u64,
 }
 

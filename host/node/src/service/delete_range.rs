@@ -1,6 +1,7 @@
-//! Deletes a range of sort keys, one page per call: a range read lists the keys, and a batch deletes them.
+//! Deletes a range of sort keys. Each call handles one page of keys: a range read lists them, and a batch deletes them.
 //!
-//! Both are ordinary requests. So watchers, rights, rate limits and the audit log see the delete of each key.
+//! Both steps are ordinary requests. So each key's deletion is subject to permission checks and rate limits, and is
+//! visible to watchers and the audit log.
 
 use crate::format::fault::{Fault, Reason};
 use crate::security::Caller;
@@ -59,8 +60,9 @@ async fn admit(
 ) -> Result<Request, Fault> {
     let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
     match checked(batch.clone()) {
-        // Listing the keys may have used up the user's rate limit. Wait, and then try the deletes again. Returning the
-        // error would not help: the client's retry would list the keys again, and could hit the limit again.
+        // A range delete first lists its keys, which may use up the user's rate limit. So wait, and then check the
+        // batch of deletes again. Returning `RateLimited` would not help: the client's retry would list the keys again,
+        // and could hit the limit again.
         Err(fault) if fault.reason == Reason::RateLimited => {
             tokio::time::sleep(RATE_PAUSE).await;
             checked(batch)

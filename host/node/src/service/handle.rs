@@ -77,7 +77,8 @@ pub struct Handle {
     /// The name, hash and role of each built-in resolver and data type.
     pub builtin: Arc<Vec<(String, ResolverHash, Role)>>,
     pub plugins: Arc<Plugins>,
-    /// Tests each resolver to see whether its keyspaces can safely purge tombstones, and caches the results.
+    /// Tests each conflict resolver plugin, and caches the result. The test checks that a write always wins over an
+    /// older tombstone, which makes it safe to purge tombstones.
     pub probes: Arc<Probes>,
     /// Estimates the size of each keyspace.
     pub usage: Arc<Sampler>,
@@ -100,8 +101,8 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Returns the token signer for the reply to `request`. The signer encodes the reply's causal contexts as tokens
-    /// for the client.
+    /// Returns a signer that encodes the causal contexts in the reply to `request` as opaque, signed client tokens. The
+    /// signer remembers the request's keys and session, which it needs for those tokens.
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
         TokenSigner::of(&self.tokens, &self.state.load(), request)

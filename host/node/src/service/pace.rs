@@ -43,7 +43,8 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Waits until another client is refused because too many scans or watches are running.
+    /// Waits until the node rejects a new scan or watch because too many are running. The holder of this slot can then
+    /// give it up.
     pub(crate) async fn contended(&self) {
         self.refused.notified().await;
     }

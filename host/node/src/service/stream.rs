@@ -1,4 +1,4 @@
-//! What scans and watches share: retries of reads, and delivery with backpressure.
+//! Shared helpers for streaming scan and watch results to clients. They retry reads, and apply backpressure.
 
 use crate::format::fault::{Fault, Reason, Retry};
 use crate::net::{Reservation, Stopping, Unread};
@@ -27,7 +27,7 @@ const YIELD_AFTER: Duration = Duration::from_secs(10);
 /// reservation is released for other requests to use.
 const RESERVED_FOR: Duration = Duration::from_secs(1);
 
-/// The client of a stream.
+/// The identity and the connection state of a client that receives a stream of scan or watch results.
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(crate) caller: Arc<Caller>,

@@ -58,7 +58,8 @@ impl Cached {
 #[derive(Debug, Default)]
 pub struct Sampler {
     latest: ArcSwapOption<Cached>,
-    /// When the latest attempt to sample the store started, even if it failed. This mutex is held during sampling.
+    /// When the latest attempt to estimate the keyspaces' sizes started, even if it failed. This mutex is held while an
+    /// attempt reads the store.
     attempt: Arc<Mutex<Option<Instant>>>,
 }
 

@@ -31,7 +31,8 @@ pub struct NodeView {
     /// Identifies this run of the node's process. The cluster assigns a new number after each restart. The value is
     /// zero until that number is assigned.
     pub incarnation: Incarnation,
-    /// Whether this node has received the clock time of another member, or is the only member.
+    /// Whether this node can check its wall clock for skew: it has received another member's time, or is the only
+    /// member. The node is not ready until then.
     pub hears_clocks: bool,
     /// The offset of this node's clock from most other nodes' clocks. Positive means ahead. Set only if the offset
     /// exceeds the allowed clock skew. This node then refuses to coordinate writes.
@@ -61,7 +62,7 @@ pub struct NodeView {
 pub struct ChangeView {
     /// The id of the ring change ([`mks_logic::cluster::Change::id`]).
     pub id: u64,
-    /// When this node first saw the ring change.
+    /// When this node first learned of the ring change that is now in progress.
     pub since: Instant,
     /// The number of partitions that still had to move when this node first saw the ring change.
     pub left_then: u32,

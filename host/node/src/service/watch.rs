@@ -140,8 +140,9 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends a long poll for changes to a partition's owner. `at` is the poll's index in [`Subscription::polls`].
-    /// `reservation` is memory for the reply. It is needed only if the poll fetches the changed keys.
+    /// Sends a long poll to a replica of one partition, asking which keys have changed. `at` is the poll's index in
+    /// [`Subscription::polls`]. `reservation` is memory for the reply. It is needed only if the poll fetches the
+    /// changed keys.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {

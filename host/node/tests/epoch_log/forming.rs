@@ -249,8 +249,8 @@ impl Wire for RecordingWire {
     }
 }
 
-/// A node may take over another node's address. If it accepted Raft messages meant for that other node, it could vote
-/// twice.
+/// Tests that a node rejects Raft messages for the node that previously had its address. Otherwise one node could cast
+/// two votes in an election: its own and its predecessor's.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_refuses_raft_messages_for_the_former_owner_of_its_address() {
     let mut cluster = Cluster::new(3);

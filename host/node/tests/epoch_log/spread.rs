@@ -18,7 +18,7 @@ struct Stats {
     bytes: f64,
     /// For each log entry, the time until all nodes had applied the entry. Sorted in ascending order.
     took: Vec<Duration>,
-    /// The number of RPCs needed to replicate one log entry.
+    /// The measured number of `AppendEntries` RPCs per log entry, summed over all nodes.
     calls_each: f64,
     /// The bytes sent to replicate one log entry.
     bytes_each: f64,

@@ -214,7 +214,7 @@ impl FakeNode {
         AdminClient::new(self.channel().await)
     }
 
-    /// The requests that have reached the event loop.
+    /// Returns a copy of every client request that the fake node's event loop has received so far.
     pub(crate) fn seen(&self) -> Vec<Request> {
         self.event_loop.lock().unwrap().seen.clone()
     }

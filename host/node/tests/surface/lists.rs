@@ -1,4 +1,4 @@
-//! Ranges, scans, watches and session tokens, over gRPC and HTTP.
+//! Tests of range reads, scans, watches and session tokens, over gRPC and HTTP.
 
 use super::fake::{CARTS, FakeNode};
 use super::http::{ask, ask_with};

@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-/// Which test clients may call which methods. The letters list the allowed clients: S is a stranger without
-/// credentials, R a reader, W a writer, O an operator, A an admin. A dash means that the client at that position is
-/// rejected.
+/// Which test clients may call which methods. Each row starts with five characters, one for each client, in the order
+/// `SRWOA`: stranger without credentials, reader, writer, operator, admin. A letter means that the client is allowed,
+/// and a dash that it is rejected.
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
@@ -72,8 +72,8 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // All other gRPC methods get a `GetRequest`. This works because their own request types also have the key in
-        // protobuf field 1.
+        // Send a `GetRequest` to each remaining method of the `Kv` service. This works because their own request types
+        // also have the key in protobuf field 1.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };

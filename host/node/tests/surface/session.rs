@@ -162,8 +162,8 @@ async fn a_session_reads_no_further_than_its_window() {
     while answered.len() < total {
         let open = (total - answered.len()).min(SESSION_WINDOW);
         until("the window fills", || node.held() >= open).await;
-        // Yield before checking the session's limit on operations in flight. A node that ignores the limit then has
-        // time to start too many operations.
+        // The assertion below checks that a `Kv.Session` stream has at most `SESSION_WINDOW` operations in flight.
+        // Yield first, so that a faulty node has time to start too many and fail the test.
         tokio::task::yield_now().await;
         assert_eq!(node.held(), open);
         let released = node.release();

@@ -12,7 +12,7 @@ use mks_proto::v1::NodeReport;
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 
-/// Stubs the reports of other nodes: node 2 responds, and all others refuse the connection.
+/// A stub that returns the health reports of other nodes. Node 2 responds, and all others refuse the connection.
 pub(crate) struct OtherNodes;
 
 impl Reports for OtherNodes {

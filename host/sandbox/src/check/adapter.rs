@@ -1,4 +1,5 @@
-//! Property tests and benchmarks for value adapters, with values of all sizes and simulated disk corruption.
+//! Property tests and benchmarks for plugins that transform stored values, for example by compression or encryption.
+//! The tests use values of all sizes, and simulate disk corruption.
 
 use super::{Broken, CallStat, Law, Options, Passed, PluginStats, median};
 use crate::value_adapter::ValueAdapter;
@@ -12,8 +13,8 @@ const LONG_BYTES: usize = 1 << 20;
 const LONG_EACH: u64 = 64;
 /// Random test values have at most 2^`SIZE_BITS_MAX` bytes, apart from an occasional value of the maximum size.
 const SIZE_BITS_MAX: u64 = 16;
-/// The minimum length of a secret that the leak check searches for. A shorter secret could appear in an adapter's
-/// output by chance.
+/// The tests check that a plugin's secrets, such as encryption keys, do not appear in the values that it encodes. They
+/// skip secrets shorter than this, which could appear by chance.
 const SECRET_BYTES_MIN: usize = 8;
 /// The number of values in a benchmark batch.
 const BATCH: usize = 64;
@@ -69,7 +70,8 @@ fn try_values(
     }
     let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
     let kept: Vec<&[u8]> = packed.iter().collect();
-    // Pick one encoded value to corrupt. The pick can be one past the last value, and then no value is corrupted.
+    // To simulate disk damage, pick one encoded value of the test batch to corrupt. The index can be one past the last
+    // value, and then no value is corrupted.
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();
@@ -131,7 +133,8 @@ fn damaged(kept: &[&[u8]], at: usize, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Benchmarks a storage adapter. Each kind of call runs for about the duration `each`. `samples` holds optional values.
+/// Benchmarks a storage adapter. The parameter `each` is roughly how long to measure one kind of call. `samples` are
+/// the values to encode and decode. If it is empty, random values are used.
 ///
 /// # Errors
 /// Fails if a plugin call fails.

@@ -15,11 +15,12 @@ use wasmparser::{
     InstanceTypeDeclaration, Parser, Payload, TypeBounds,
 };
 
-/// The maximum number of parts (types, functions, instances) in an expanded component. Each part costs the compiler
-/// about a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
+/// The maximum number of parts (types, functions, instances) in a plugin, after the compiler has inlined each nested
+/// definition at every use. Each part costs the compiler about a microsecond and 500 bytes. Rust plugins have up to
+/// 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// Each instance of a nested WebAssembly component counts as this many parts towards the plugin's size limit. So the
-/// limit [`PARTS_MAX`] allows about 1,000 instances.
+/// A plugin's size is measured as a count of types, functions and instances. Each instance of a nested WebAssembly
+/// component adds this much to the count. So the limit [`PARTS_MAX`] allows about 1,000 instances.
 const INSTANCE_PARTS: u64 = 200;
 /// The maximum number of modules and components nested in a plugin, at any depth. The compiler's memory use grows
 /// quadratically with this number, because the compiler lists all earlier definitions for each new definition.
@@ -73,7 +74,8 @@ fn check_parts(parts: u64) -> Result<()> {
 /// The size and nesting depth of one type, function or instance in a WebAssembly component.
 #[derive(Clone)]
 struct Item<'a> {
-    /// The number of types, functions and instances in this WebAssembly definition, after inlining.
+    /// The size of this item: the number of types, functions and instances that it contains, directly or indirectly. A
+    /// definition that is used twice counts twice.
     parts: u64,
     /// How many levels of types and instances are nested in this WebAssembly definition.
     depth: usize,
@@ -82,8 +84,9 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Computes the size and nesting depth of a definition from its `members`, such as the fields of a record. `None`
-    /// stands for a member without a type, which has size 1 and depth 0.
+    /// Computes the size and nesting depth of a WebAssembly component-model type from its `members`, such as the fields
+    /// of a record. The size is one plus the members' sizes. `None` stands for a member without a type, which has size
+    /// 1 and depth 0.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -99,7 +102,8 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The definitions that have been parsed so far in one WebAssembly component or instance type.
+/// The types, functions, instances, components and modules parsed so far in one scope. A scope is the body of a
+/// WebAssembly component, or the declaration of an instance type.
 #[derive(Default)]
 struct Scope<'a> {
     types: Vec<Item<'a>>,
@@ -139,8 +143,9 @@ impl<'a> Expansion<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // Count each KiB of the core WebAssembly module towards the component's estimated size. The
-                    // compiler scans the module again for each instance of the enclosing component.
+                    // The size estimate models the compiler's work, and the compiler scans a core WebAssembly module
+                    // once per instance of the enclosing component. So add one unit to the estimate per KiB of the
+                    // module.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -246,14 +251,14 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // The size of an imported core WebAssembly module is unknown. Assume the maximum size, so that the plugin
-            // exceeds the size limit if it instantiates the module. Otherwise, the later check of imports rejects the
-            // plugin with a clear message.
+            // This component imports a core WebAssembly module, so the module's code is not here to measure. Assume the
+            // maximum size, so that a plugin that instantiates the module exceeds the size limit. A plugin that never
+            // instantiates it is rejected later, with a clear message, by the check of imports.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // If the parent component passed an argument for this import, use the size of that argument. The argument may
-        // be larger than the import's declared type.
+        // To estimate the compiler's work for this import, count the definitions in the item that the parent component
+        // passed for it, if any. That item may have more exports than the import's type declares.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,

@@ -331,14 +331,15 @@ const LIMITED_PARTS: [&str; 8] = [
     "the question",
 ];
 
-/// Converts the text in a peer's "too large" error, such as "the value", to the equal `&'static str` constant. The
-/// alternative would be `String::leak`, which wastes memory.
+/// A peer's "too large" error names the oversized part of the request, such as "the value". The local error type needs
+/// that name as a `&'static str`, so this function looks it up among the known names. `String::leak` would waste
+/// memory.
 fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// What a range read or scan can return: values, keys, partition keys, a count or CRDT states. A message to a peer
-/// encodes the choice as its index in this array.
+/// Maps wire numbers to the result formats of a range read or scan: a peer message carries an index into this array.
+/// The formats are values, full keys, distinct partition keys, a count and CRDT states.
 const SHOWS: [Show; 5] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States];
 
 fn wire_show(show: Show) -> u32 {

@@ -37,7 +37,7 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 /// The dependencies that all of a node's outgoing peer streams share.
 #[derive(Clone, Debug)]
 pub struct LinkParts {
-    /// Signs this node's calls.
+    /// The authenticator that signs this node's RPCs to its peers.
     pub trust: Trust,
     pub metrics: Arc<Metrics>,
     /// Notifies the event loop when a link connects or breaks.

@@ -121,7 +121,8 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
     SessionResult { id, result: Some(result), ..SessionResult::default() }
 }
 
-/// Builds the result of a session operation that was rejected before it reached the event loop.
+/// Builds the error result for an operation on a client's `Kv.Session` gRPC stream that was rejected before it reached
+/// the event loop.
 #[must_use]
 pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }

@@ -8,13 +8,13 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The node warns if tombstone GC is more than this many epochs behind. An epoch is a numbered cluster configuration.
+/// The node warns if tombstone GC is more than this many epochs behind. An epoch is a numbered period of cluster time.
+/// A new one starts on a periodic timer, and also at each configuration change.
 ///
-/// Some lag is normal. GC waits until every member has finished an epoch's writes and delivered its hints. A member
-/// needs two epochs to report that, or up to four after a restart.
+/// Some lag is normal. GC waits until every member has finished the writes that began in an epoch, and has delivered
+/// their hints. A member's report of this arrives two epochs later, or up to four after a restart.
 ///
-/// A new epoch starts on a periodic timer, and also at each configuration change. Only the timer's epochs count as lag,
-/// because configuration changes can start many epochs within seconds.
+/// Only the timer's epochs count as lag, because configuration changes can start many epochs within seconds.
 const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are

@@ -19,14 +19,15 @@ pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
 /// Sampling spends at most 1/`KEY_SHARE` of its read budget on one partition key. It then skips the remaining records
 /// of that key.
 const KEY_SHARE: u64 = 4;
-/// A sample of the store counts as expensive if it uses at least 1/`COSTLY_SHARE` of the read budget. An expensive
-/// sample is not repeated for each request.
+/// A keyspace size estimate counts as expensive if it reads at least 1/`COSTLY_SHARE` of the records or bytes that it
+/// may read. An expensive estimate is not recomputed for each usage request.
 const COSTLY_SHARE: u64 = 10;
-/// A size estimate counts as too low if the storage engine reports more than `MISSED_FACTOR` times the estimated
-/// records and bytes.
+/// The keyspace size estimates count as too low if the storage engine reports more than this multiple of both the
+/// estimated records and the estimated bytes.
 const MISSED_FACTOR: u64 = 4;
 
-/// An amount of reading, in records and bytes. Describes both what sampling has read and what it may read.
+/// A number of records and bytes. Used both for how much a keyspace size estimate has read from the store, and for how
+/// much it may read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     records: u64,
@@ -39,7 +40,7 @@ impl Cost {
         self.bytes += bytes;
     }
 
-    /// Whether the records or the bytes read have reached `budget / share`.
+    /// Whether `self` has reached the fraction 1/`share` of `budget`, either in records or in bytes.
     const fn reaches(self, budget: Self, share: u64) -> bool {
         self.records * share >= budget.records || self.bytes * share >= budget.bytes
     }
@@ -71,7 +72,8 @@ impl Totals {
     }
 }
 
-/// Returns `count * to / from`, rounded.
+/// Extrapolates a `count` that was measured in `from` hash buckets to `to` hash buckets. Returns `count * to / from`,
+/// rounded.
 fn scale(count: u64, to: u64, from: u64) -> u64 {
     let scaled = (u128::from(count) * u128::from(to) + u128::from(from / 2)) / u128::from(from.max(1));
     u64::try_from(scaled).unwrap_or(u64::MAX)
@@ -86,21 +88,23 @@ pub struct Estimate {
     pub cluster: Totals,
     /// Whether the sizes are exact, because this node has read every key of the keyspace.
     pub is_exact: bool,
-    /// Whether the estimated sizes are too low, because the scan skipped part of a large partition key.
+    /// Whether the keyspace's estimated size is too low, because some records of a partition key with very many records
+    /// were skipped.
     pub is_lower_bound: bool,
 }
 
 /// The keyspace sizes that were estimated from one sample of the store.
 #[derive(Debug)]
 pub struct Sample {
-    /// The size estimate of each keyspace. A keyspace is missing if the scan reached none of its partitions.
+    /// The size estimate of each keyspace. A keyspace is missing if the limit on records or bytes read was reached
+    /// before any of its partitions were sampled.
     pub keyspaces: BTreeMap<KeyspaceId, Estimate>,
-    /// Whether the storage engine holds far more data than was estimated. This can happen if one partition key has many
-    /// records, and the sample does not include that key.
+    /// Whether the storage engine reports far more data than the keyspace size estimates account for. This can happen
+    /// if one partition key has many records, and none of them were sampled.
     pub has_missed_data: bool,
     /// The earliest expiry time among the values that were read, in Unix milliseconds.
     pub(super) next_expiry_ms: u64,
-    /// Whether sampling the store was too expensive to repeat for each request.
+    /// Whether computing these size estimates read so much of the store that later usage requests should reuse them.
     pub(super) was_costly: bool,
 }
 
@@ -108,8 +112,8 @@ pub struct Sample {
 #[derive(Debug, Default)]
 struct Tally {
     totals: Totals,
-    /// The totals of the first partition key that was too large to read completely. They are added to the estimate
-    /// without extrapolation, because this key may be the only large one.
+    /// The key and byte counts read under the first partition key that had too many records to read them all. They are
+    /// added to the keyspace's size estimate without extrapolation, because there may be no other such partition key.
     outlier: Option<Totals>,
     /// The number of hash buckets that were sampled for this keyspace.
     buckets: u64,
@@ -127,9 +131,10 @@ struct Run {
 
 /// Why the scan of a partition has stopped before its end.
 enum Stop {
-    /// The current partition key is too large to read completely.
+    /// The partition key that is being sampled has too many records, or too much data, to read completely.
     LargeKey,
-    /// The read budget for sampling is used up. Holds the number of hash buckets that were read in this partition.
+    /// The size estimate has read as many records or bytes as it may. The number is how many hash buckets it has read
+    /// in the partition where it stopped.
     Spent(u64),
 }
 
@@ -142,7 +147,8 @@ struct Scan {
     run: Run,
     /// The hash bucket (a subrange of the partition) of the last record that was read.
     bucket: u16,
-    /// Whether sampling had to stop in the middle of a hash bucket, because it had read twice its budget.
+    /// Whether the size estimate stopped reading in the middle of a hash bucket. It normally finishes the bucket, but
+    /// gives up at twice its limit on records or bytes read.
     is_cut: bool,
 }
 
@@ -263,8 +269,8 @@ impl Scan {
         self.tallies.iter().filter(|(_, tally)| tally.buckets > 0).map(estimate).collect()
     }
 
-    /// Whether the storage engine reports far more records and bytes than the sample predicts. The sample covered
-    /// `read` of this node's `owned` hash buckets.
+    /// Whether the storage engine reports far more records and bytes than an extrapolation from the sampled records
+    /// gives. Those records came from `read` of this node's `owned` hash buckets.
     ///
     /// Small differences are normal, because the engine's statistics include old versions and fixed overhead.
     fn has_missed_data(&self, stats: &StoreStats, read: u64, owned: u64) -> bool {
@@ -290,8 +296,8 @@ pub(super) fn take(
     let mut owned: Vec<_> = state.partitions().map(|partition| (partition, held(partition))).collect();
     let partitions = owned.len() as u64;
     owned.retain(|(_, held)| !held.is_empty());
-    // Sample the partitions that hold the most keyspaces first. A keyspace with a low replication factor is in only
-    // some of this node's partitions, so the sample could otherwise miss it.
+    // The size estimate may run out of read budget, so read the partitions with the most keyspaces first. Otherwise it
+    // could miss a keyspace with a low replication factor, for which this node is a replica of only some partitions.
     owned.sort_by_key(|(_, held)| Reverse(held.len()));
     let mut scan = Scan::new(budget, wall_ms);
     let read = scan.partitions(store, &owned)?;

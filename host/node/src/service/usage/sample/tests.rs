@@ -31,7 +31,8 @@ fn small_keys(count: u32) -> impl Iterator<Item = Change> {
     (0..count).map(|index| record(&format!("k{index}"), 0, Some(0)))
 }
 
-/// Stores `records`, and estimates their size on a node that owns the first `owned` of four partitions.
+/// Stores `records`, and estimates the size of their keyspace. The simulated cluster has four partitions, and the node
+/// owns `owned` of them, starting at partition 0.
 fn sampled(records: impl IntoIterator<Item = Change>, owned: u16) -> (Estimate, Scan) {
     let store = mks_store::open(&Options { engine: Engine::Memory, ..Options::default() }).expect("it needs no disk");
     store.apply(records.into_iter().collect(), Durability::Os).expect("the batch is valid");
