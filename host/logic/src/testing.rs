@@ -33,8 +33,7 @@ pub(crate) const FIRST: KeyspaceId = KeyspaceId(2);
 
 /// A causal keyspace that keeps siblings.
 pub(crate) const CARTS: KeyspaceId = KeyspaceId(3);
-/// A test keyspace with N = 1. It has anti-entropy digests on the test disks, but the test cluster's state does not
-/// list it.
+/// A keyspace with N = 1. The test disks know it, but the test cluster state does not.
 pub(crate) const ALONE: KeyspaceId = KeyspaceId(4);
 /// A keyspace of the data type [`Tallies`].
 pub(crate) const TALLIES: KeyspaceId = KeyspaceId(5);

@@ -138,8 +138,8 @@ pub trait Store: Read + Send + Sync {
     /// deleted record, but needs that size to decide when a compaction is worthwhile.
     fn note_garbage(&self, _bytes: u64) {}
 
-    /// Starts a compaction of all tables in the background. Returns a target for the counter
-    /// [`ReclaimStats::compactions`]. Once the counter reaches the target, the space of all earlier deletes is free.
+    /// Starts a compaction of all tables in the background. The space of all earlier deletes is free once
+    /// [`ReclaimStats::compactions`] reaches the returned number.
     fn compact(&self) -> u64 {
         0
     }

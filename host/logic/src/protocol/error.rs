@@ -120,8 +120,8 @@ fn unit(what: &str) -> &'static str {
     if what.starts_with("the number") { "" } else { " bytes" }
 }
 
-/// Builds the error text for a retry that can't determine whether an earlier attempt was applied. `silent` lists the
-/// nodes that did not answer the deduplication query.
+/// Builds the error text for a retry whose earlier attempt has an unknown outcome. `silent` lists the nodes that were
+/// asked about it and did not answer.
 fn attempt(silent: &[NodeId]) -> String {
     if silent.is_empty() {
         return "another attempt of this operation is under way on another node".into();

@@ -164,9 +164,8 @@ pub enum Work {
     Sketch { range: Range, nonce: u64, buckets: Vec<u16> },
     /// List the hashes of the local records in those slices of a bucket whose digests differ from the peer's.
     List { range: Range, nonce: u64, sketches: Vec<Sketch> },
-    /// Compare the peer's record hashes with the local records, to find the records that either node lacks. When this
-    /// node hands the partition over to the peer, find only the records that the peer lacks, starting after the storage
-    /// key `after`.
+    /// Compare the peer's record hashes with the local records, to find what either node lacks. If `after` is set, find
+    /// only what the peer lacks after that storage key, as a handover needs.
     Differ { range: Range, nonce: u64, lists: Vec<List>, after: Option<Bytes> },
     /// Read the records to send back to the peer:
     /// - Each record that the peer requested (`wants`).

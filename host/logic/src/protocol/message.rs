@@ -47,8 +47,8 @@ pub enum Message {
         /// The id of the CRDT operation that produced the value, if any. The owner stores the id to recognize retries.
         receipt: Option<ReceiptId>,
     },
-    /// The coordinator of a retried data type operation asks an owner whether it has already stored that operation. The
-    /// answer is [`Message::Written`]. See `node::requests::dedup`.
+    /// Asks an owner whether it has already stored a CRDT operation that is being retried. The answer is
+    /// [`Message::Written`].
     Dedup {
         tag: Tag,
         key: Key,
@@ -103,8 +103,8 @@ pub enum Message {
         request: Request,
         /// The time left until the client's deadline, in milliseconds.
         remaining_ms: u64,
-        /// For a retry: the owner's incarnation when it received the first attempt. If the owner has restarted since,
-        /// it has lost its deduplication cache, and must refuse the retry. Zero: skip this check.
+        /// The owner's incarnation at the first attempt, or zero to skip the check. An owner that has restarted since
+        /// must refuse a retry, because it can no longer detect duplicates.
         incarnation: Incarnation,
     },
     /// The answer to [`Message::Forward`].
@@ -112,8 +112,7 @@ pub enum Message {
     /// A request of an anti-entropy session, in which an owner compares its records with another owner.
     Sync {
         tag: Tag,
-        /// A hash of the ring of the request's epoch, by which the receiver detects that the sender has a different
-        /// ring.
+        /// A hash of the sender's ring at the request's epoch. The receiver checks it against its own ring.
         ring_digest: RingDigest,
         ask: SyncAsk,
     },
@@ -174,9 +173,8 @@ pub enum WriteOutcome {
         /// The data type's reply to the client.
         reply: Option<Bytes>,
     },
-    /// The answer to [`Message::Dedup`], which asks whether the owner has already applied a retried operation. `Some`
-    /// holds the dot of a version that includes the operation, and the owner's whole record. `None`: the owner does not
-    /// remember applying the operation.
+    /// The answer to [`Message::Dedup`]. If the owner remembers applying the operation, holds the dot of a version that
+    /// includes it, and the whole record.
     DedupAnswer(Option<(Dot, Record)>),
     /// Nothing was written, because the CRDT plugin rejected the operation or failed. The plugin runs on the
     /// coordinator, so this result never crosses the network.
@@ -263,8 +261,8 @@ pub enum Refused {
     /// The owner's stored record is corrupt. The owner will restore it from the other owners.
     #[error("its record of the key is damaged")]
     DamagedRecord,
-    /// The write is refused as a delayed duplicate. Each write carries the cluster epoch in which it was created.
-    /// Tombstone GC has already confirmed that all writes of that epoch are on the owners' disks.
+    /// The write is a delayed duplicate: tombstone GC has confirmed that all writes from its epoch are already on the
+    /// owners' disks.
     #[error("the write belongs to an epoch that tombstone GC has closed")]
     Closed,
     #[error("its hints for other nodes have reached their limit")]

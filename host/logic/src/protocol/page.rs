@@ -1,8 +1,8 @@
-//! Pages of records, the unit in which ranges and scans are read. A page has records of one keyspace and one partition,
-//! in the order of their storage keys.
+//! Pages of records, the unit in which ranges and scans are read. A page covers one keyspace and one partition, in
+//! storage key order.
 //!
-//! The coordinator reads a page from its own disk, and sends the other owners a fingerprint of each record. Those
-//! owners return only the records that differ. So a value on which the owners agree is sent only to the client.
+//! To save traffic, the coordinator reads the page locally and sends the other owners a fingerprint of each record.
+//! They return only the records that differ.
 
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -208,9 +208,8 @@ pub struct Page {
     /// The owner's records that the coordinator lacks, or has in a different version. They are sorted in the direction
     /// of the range read.
     pub rows: Vec<Row>,
-    /// Indices into [`PageAsk::known`], the request's list of records that the coordinator already has. Each index
-    /// marks a record that this owner can't confirm: its copy differs, is absent, or lies beyond the last key that it
-    /// read.
+    /// The coordinator's records that this owner can't confirm, as indices into [`PageAsk::known`]. The owner's copy
+    /// differs, is absent, or lies beyond the end of this page.
     pub missing: Vec<u32>,
     /// The position in the key range at which the owner stopped reading this page. `None`: the owner reached the end of
     /// the range.
@@ -266,8 +265,8 @@ mod tests {
             let end = after_partition_key(&one).expect("an engine key has a partition key");
             prop_assert!(other[..] < end[..]);
             let next = key(&[&p[..], &[0]].concat(), &b).engine_key(PARTITION_BITS);
-            // The partition key `p` plus a zero byte is a different partition key, so its records must sort outside the
-            // range of `p`. Either the first four bytes of the storage key differ, or it sorts at or after `end`.
+            // Appending a zero byte to `p` gives another partition key, whose records must lie outside the range of
+            // `p`.
             prop_assert!(next[..4] != one[..4] || next[..] >= end[..]);
         }
 

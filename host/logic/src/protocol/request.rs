@@ -68,11 +68,10 @@ impl Request {
         self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
     }
 
-    /// The lowest feature level that a node must support to honour every option of the request.
+    /// The lowest feature level that supports all options of the request.
     ///
-    /// A request is forwarded only to nodes with this level, because an older release would silently ignore options
-    /// that it does not know. This function destructures every field, so a new option does not compile until it is
-    /// handled here.
+    /// An older release would silently ignore unknown options, so the request is forwarded only to nodes with this
+    /// level. All fields are destructured, so that a new one can't be overlooked.
     #[must_use]
     pub fn level(&self) -> u32 {
         let Self {
@@ -91,8 +90,8 @@ impl Request {
             // An older release may safely ignore `expires_ms`, because the request also carries the same expiry as
             // `ttl_ms`.
             expires_ms: _,
-            // A request's `retried` flag marks a client's retry. A node on an older release may safely ignore the flag:
-            // a retry always reaches the same owner, which recognizes the request id.
+            // An older release may safely ignore `retried`: a retry always reaches the same owner, which recognizes the
+            // request id.
             retried: _,
             // A node on an older release may safely ignore the request's connection id. The id only attributes plugin
             // failures to a client, and never changes the reply.

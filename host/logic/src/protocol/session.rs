@@ -1,9 +1,8 @@
 //! Session guarantees: read-your-writes and monotonic reads through any node, at any read quorum.
 //!
-//! The client carries the session's whole state in a token. For each of the last [`KEYS_MAX`] keys that the client
-//! used, the token holds the latest timestamp that the client saw. These timestamps don't help for scans, for other
-//! keys, or in keyspaces without last write wins. In those cases, a read queries enough owners to overlap every write
-//! quorum.
+//! The client carries the session's state in a token: the latest timestamp that it saw for each of its last
+//! [`KEYS_MAX`] keys. This covers only reads of those keys under last write wins. Other reads and scans query enough
+//! owners to overlap every write quorum.
 
 use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
@@ -21,8 +20,8 @@ const HASH_BITS: u32 = 36;
 /// The number of bits that a timestamp takes in a session token. This width suffices until the year 2248.
 const TIMESTAMP_BITS: u32 = 59;
 const TIMESTAMP_MAX: u64 = (1 << TIMESTAMP_BITS) - 1;
-/// A session token keeps one upper bound on the write timestamps of all keys that it has evicted. This many low bits
-/// are dropped from that bound, so that it fits into 32 bits. The remaining resolution is two seconds.
+/// The number of low bits dropped from the timestamp bound for evicted keys, so that it fits into 32 bits. This leaves
+/// a resolution of two seconds.
 const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 
 /// What one client has read and written.
@@ -30,7 +29,7 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 pub struct Session {
     /// The latest timestamp that the client saw for each recently used key, the least recently used key first.
     entries: Vec<Entry>,
-    /// An upper bound on the timestamps of the client's writes to keys that were evicted from the session token.
+    /// The token forgets old keys. This is an upper bound on the timestamps of the client's writes to those keys.
     evicted: u32,
 }
 
@@ -82,8 +81,8 @@ impl Session {
         self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
     }
 
-    /// Returns the read quorum that the session guarantees need. `asked` is the quorum that the client requested. A
-    /// quorum of `None` means the keyspace's R. `key` is `None` for a range or a scan.
+    /// Adjusts the client's read quorum, `asked`, to meet the session guarantees. A quorum of `None` means the
+    /// keyspace's R. `key` is `None` for a range or a scan.
     #[must_use]
     pub fn read_quorum(
         &self,
@@ -100,8 +99,7 @@ impl Session {
         let tables = state.owners_of(partition, keyspace);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
-        // Override the read quorum only if this read needs more replies than the keyspace's R. Otherwise return `None`,
-        // so that the read uses R. Unlike a fixed number, R is adjusted when N changes.
+        // If the keyspace's R is enough, return `None` instead of a number, so that the quorum follows changes of N.
         Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
     }
 

@@ -16,9 +16,8 @@ pub struct Poll {
     pub show: Show,
     /// The position up to which the watcher has received changes.
     pub cursor: Cursor,
-    /// Whether the watcher wants only a notification of changes. If true, the owner waits for a change and returns no
-    /// data. If false, the owner returns the changes at once. A watcher can thus wait on many partitions, but buffer
-    /// data from only a few.
+    /// If true, the owner waits for a change and returns no data. If false, it returns the changes at once. This lets a
+    /// watcher wait on many partitions while it buffers data from only a few.
     pub waits: bool,
 }
 
@@ -57,8 +56,8 @@ pub enum Since {
     Now,
     /// The watcher needs the whole history, so the owner must send every existing key.
     Ever,
-    /// The watcher has received all changes up to this cluster epoch, and still needs later ones. Tombstone GC has
-    /// confirmed that every owner has all writes up to this epoch. Owners reject any further write from those epochs.
+    /// The watcher has all changes up to this cluster epoch. No more can appear, because tombstone GC has closed these
+    /// epochs to writes.
     Watermark(Epoch),
 }
 
@@ -79,11 +78,10 @@ pub struct Source {
 pub struct Pass {
     /// The storage key at which the next page starts.
     pub from: Vec<u8>,
-    /// The exclusive end position, in the owner's log of recently written keys, of the changes being sent to the
-    /// watcher. `None`: the owner scans its store for changes instead of using the log.
+    /// Where the changes being sent end (exclusive) in the owner's log of recent writes. `None` if they come from a
+    /// scan of the store instead.
     pub upto: Option<u64>,
-    /// The new value of [`Cursor::since`] once the watcher has received the last page of changed keys. It is typically
-    /// the cluster epoch up to which the watcher then has all changes.
+    /// The value that [`Cursor::since`] takes after the last page of changes.
     pub then: Since,
 }
 

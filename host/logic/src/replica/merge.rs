@@ -1,16 +1,11 @@
 //! Merges writes into an owner's records, with group commit. Puts, hints, read repair and anti-entropy all use this
-//! path.
+//! path. Only one thread merges into a store at a time, so merges of one key never overlap.
 //!
-//! A group of writes needs one storage engine batch, one call per resolver, and at most one fsync. Only one thread at a
-//! time merges into a store, so merges of one key never overlap. If a record's metadata is cached, a write replaces the
-//! old values without reading them.
+//! A group of writes takes one engine batch and at most one fsync. A resolver that needs only metadata is called once
+//! per group, and one that merges values once per conflict.
 //!
-//! CRDT operations also run here (module `typed`), because the local record contains all earlier operations of this
-//! node. When an owner receives a CRDT state from another owner, it runs no plugin, and keeps concurrent states as
-//! siblings. The next CRDT operation joins those siblings into one state.
-//!
-//! Some resolvers merge the siblings' values (module `valued`), and are called once for each conflict. All other
-//! resolvers need only the siblings' metadata.
+//! CRDT operations also run here, because they must see this node's earlier operations. Concurrent CRDT states from
+//! other owners stay siblings until the next operation joins them.
 
 use super::ports::Ports;
 use super::read::{read, refusal};
@@ -48,8 +43,7 @@ pub const SIBLINGS_MAX: usize = 64;
 /// enough for one message between nodes, even after diverged replicas merge.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
-/// One of a record's versions during a merge: either a stored version or an incoming one. `row` holds its metadata.
-/// `fresh` holds the whole version, or `None` if the value has not been read from the store.
+/// A stored or incoming version during a merge. `fresh` is `None` if only its metadata (`row`) has been read.
 struct Candidate {
     row: Row,
     fresh: Option<Version>,
@@ -306,9 +300,9 @@ impl Slot {
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
-        // Reject a client's write if another version of the record has an equal or later timestamp. Do so even if a
-        // copy of the write is already stored: a hint, for example, may have delivered that copy unchecked. CRDTs skip
-        // the check, because timestamps don't order their states.
+        // Reject a client's write unless it is newer than all other versions. Check even if the write is already
+        // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
+        // states.
         let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
@@ -332,8 +326,8 @@ impl Slot {
         outcome
     }
 
-    /// Returns the highest dot counter of the writing node's current incarnation for this one key. Searches both the
-    /// key's record and the write's causal context.
+    /// Returns the highest dot counter that the writing node has used for this key since it booted, according to the
+    /// record and the write's causal context.
     fn highest(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
         let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
@@ -350,9 +344,8 @@ impl Slot {
         }
     }
 
-    /// Inserts a version into the record, keeping the versions sorted by dot. Of two versions with the same dot, the
-    /// one with the later timestamp is kept. If `replaces` is set, the new version wins regardless of timestamps,
-    /// because a differing copy with the same dot is assumed to be corrupt.
+    /// Inserts a version, keeping the versions sorted by dot. If the dot is already present, the later timestamp wins.
+    /// With `replaces`, the stored copy counts as corrupt and always loses.
     fn put(&mut self, version: Version, replaces: bool) {
         let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
         match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
@@ -444,8 +437,7 @@ impl Slot {
         batch.extend(entries.puts(key));
     }
 
-    /// Returns the number of value bytes that a delete turns into garbage: the size of the key's previously stored
-    /// values. Returns zero if `record` still holds a value, because only deletes are counted.
+    /// Returns the size of the values that a delete frees, or zero if `record` still holds a value.
     fn deleted_bytes(&self, record: &Record) -> u64 {
         if record.is_absent(0) { self.before.iter().map(|row| u64::from(row.size)).sum() } else { 0 }
     }

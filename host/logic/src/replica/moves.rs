@@ -162,11 +162,9 @@ fn reset_deltas(ports: Ports<'_>, partition: PartitionId, is_dropped: impl Fn(Ke
     (0..BUCKETS).flat_map(of).filter(|delta| is_dropped(delta.keyspace)).collect()
 }
 
-/// Deletes the next batch of a dropped partition's records, starting after the key `after`. The same batch updates the
-/// anti-entropy digests. When no records remain, also deletes the partition's entries in the index of tombstones.
+/// Deletes the next batch of a dropped partition's records, after the key `after`, and updates the digests and indexes.
 ///
-/// Only the last batch is fsynced, because other nodes rely only on the completed deletion. That fsync also makes the
-/// earlier batches durable.
+/// Only the last batch is fsynced, because other nodes rely only on the completed deletion.
 fn drop_part(
     ports: Ports<'_>,
     partition: PartitionId,
@@ -196,9 +194,8 @@ fn drop_part(
         if more { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     if only.is_none() {
-        // This node is deleting the whole partition, in batches. Delete the partition's tombstone GC progress in the
-        // first batch. Otherwise GC would skip the tombstones left in a partly deleted partition, taking them as
-        // already purged.
+        // Clear the partition's GC progress from the first batch on. If the deletion is interrupted, GC would otherwise
+        // take the remaining tombstones as already purged.
         batch.extend([tombstones::unmark(partition), scrub::forget(partition)]);
     }
     remove(ports, batch, deltas, if more { Durability::Os } else { Durability::Sync })?;
@@ -206,8 +203,8 @@ fn drop_part(
     if more {
         return Ok(MoveOutcome::Dropped { records, next: Some(last) });
     }
-    // All records to drop from this partition are now deleted, so reset their anti-entropy digests to zero. Each
-    // deletion subtracts the record's hash from the digests, but a corrupt record's hash can't be subtracted.
+    // The records are deleted, so their anti-entropy digests should be zero. Reset them, because deleting a corrupt
+    // record leaves its hash in the digest.
     let left = reset_deltas(ports, partition, |keyspace| is_dropped(ports, Some(keyspace), only));
     if !left.is_empty() {
         remove(ports, Vec::new(), left, Durability::Sync)?;
@@ -219,8 +216,8 @@ fn drop_part(
     })
 }
 
-/// Deletes a batch of the entries that a dropped partition has left in the tombstone index and the expiry index.
-/// Entries can outlive the records, because one key may have had several. Returns true if more may remain.
+/// Deletes a batch of a dropped partition's leftover entries from the tombstone and expiry indexes. Returns true if
+/// more may remain.
 fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, StoreError> {
     let mut batch = Vec::new();
     let spans = [tombstones::entries_span(partition, Epoch(u64::MAX - 1)), expiry::entries_span(partition, u64::MAX)];
@@ -231,8 +228,7 @@ fn drop_index_entries(ports: Ports<'_>, partition: PartitionId) -> Result<bool, 
         })?;
     }
     let more = batch.len() >= DROP_RECORDS_MAX;
-    // No fsync is needed. A power cut may undo the deletion of an index entry. Tombstone GC then finds no matching
-    // record, and treats the entry as obsolete.
+    // No fsync is needed: if a power cut brings an index entry back, tombstone GC sees that its record is gone.
     ports.store.apply(batch, Durability::Os)?;
     Ok(more)
 }
@@ -248,9 +244,8 @@ fn remove(
         _ => None,
     };
     let gone: Vec<Bytes> = batch.iter().filter_map(record).collect();
-    // Tell the dot allocator that records are being removed from this node. It can then no longer just increment the
-    // highest counter in a key's record: another owner may send back an outdated copy, and incrementing that could
-    // reuse a dot.
+    // A removed record may come back as an outdated copy, and incrementing its counter could reuse a dot. So warn the
+    // dot allocator.
     ports.dots.mark_lost();
     batch.extend(ports.digests.stage(deltas));
     let done = ports.store.apply(batch, durability);

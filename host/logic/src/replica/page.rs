@@ -68,8 +68,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     reading.outcome()
 }
 
-/// Returns the next storage key at which the requested keyspace may have records, so that a scan can seek there. `met`
-/// is the key that the scan has just reached, and belongs to another keyspace.
+/// Returns the next storage key at which the requested keyspace may have records. The scan seeks there after meeting
+/// `met`, a key of another keyspace.
 fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     let Place { bucket, .. } = Place::of_engine_key(met)?;
     let is_before = met.get(4..8)? < &span.keyspace.0.to_be_bytes()[..];
@@ -81,8 +81,8 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
 
 struct Reading<'a> {
     ask: &'a PageAsk,
-    /// The fingerprints of the records that the coordinator of the range read already has, each mapped to its index in
-    /// the request. A fingerprint is removed when this owner finds the matching record in its store.
+    /// The fingerprints of the coordinator's records that this owner has not found in its own store yet. Each maps to
+    /// its index in the request.
     known: BTreeMap<u64, u32>,
     buffer: BytesMut,
     page: Page,

@@ -1,11 +1,10 @@
-//! Runs the disk jobs of tombstone GC. These jobs check for pending hints, and purge the tombstones and expired values
-//! that are below a GC watermark.
+//! Runs the disk jobs of tombstone GC: checks for pending hints, and purges tombstones and expired values.
+//! [`crate::node`] decides what to purge and when (see `docs/design/tombstones.md`).
 //!
-//! [`crate::node`] decides what to purge and when. `docs/design/tombstones.md` explains why deleted data can't return.
+//! A purge deletes in small batches, and saves its progress in the partition's *purge mark*. It needs no fsync: a power
+//! cut that undoes deletions also reverts the mark.
 //!
-//! A purge finds its records through indexes of tombstones and of expiring values. It deletes them in small batches,
-//! without an fsync. Each partition stores its purge progress in a *purge mark*. If a power cut undoes deletions, it
-//! also reverts the mark, so the purge runs again. A partition without a mark is scanned completely.
+//! The first purge of a partition scans all records. Later purges use the tombstone and expiry indexes.
 
 mod probe;
 mod rules;
@@ -179,9 +178,8 @@ impl Part<'_> {
         Ok(last.filter(|_| more))
     }
 
-    /// Scans one batch of the partition's records, and purges the tombstones and expired values that are old enough.
-    /// Adds those that must wait to the tombstone index or the expiry index. Returns the key after which the next batch
-    /// starts.
+    /// Scans a batch of records and purges the tombstones and expired values that are old enough. Indexes the others
+    /// for a later purge. Returns the key after which to resume.
     fn purge_by_scan(&mut self) -> Result<Option<Bytes>, StoreError> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
@@ -200,11 +198,10 @@ impl Part<'_> {
         Ok(rows.pop().map(|(key, _)| key).filter(|_| more))
     }
 
-    /// Adds the deletion of a record to the batch, if tombstone GC may purge the record now.
+    /// Adds the record's deletion to the batch if it may be purged now. If it can only be purged later, returns the
+    /// index entries that will find it then.
     ///
-    /// Returns the entries that the record needs in the tombstone index and the expiry index, so that a later purge
-    /// finds it. They are empty if the record is purged now or must be kept. Returns `None` if the record is damaged,
-    /// or if the anti-entropy digests that a purge must update don't exist yet.
+    /// Returns `None` if the record was skipped: it is damaged, or its keyspace has no anti-entropy digests yet.
     fn visit(&mut self, engine_key: &Bytes, value: &Bytes) -> Option<PurgeEntries> {
         let keyspace = Key::from_engine_key(engine_key).map(|key| key.keyspace);
         let Some((keyspace, rule)) = keyspace.and_then(|id| Some((id, *self.purge.rules.get(&id)?))) else {

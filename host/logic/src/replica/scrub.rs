@@ -36,9 +36,8 @@ use core::ops::ControlFlow;
 /// follows the prefix.
 pub const QUARANTINE: &[u8] = &[0x80];
 
-/// The key prefix of scrub's markers in [`Table::Digests`]. A marker means that a restored record has not yet been
-/// compared with the other owners' copies. The marker's key ends with the record's storage key, and the marker's value
-/// is empty.
+/// The key prefix in [`Table::Digests`] that marks a restored record until it has been compared with the other owners'
+/// copies. The record's storage key follows the prefix, and the value is empty.
 const UNSURE: u8 = 6;
 
 /// The maximum number of damaged records that scrub reports for a bucket at once. The next scrub finds the rest.
@@ -88,8 +87,8 @@ fn unsure_key(engine_key: &[u8]) -> Bytes {
     [&[UNSURE], engine_key].concat().into()
 }
 
-/// Returns the store change that deletes scrub's markers for a dropped partition. Scrub sets a marker when it replaces
-/// a damaged record, and clears it after anti-entropy has checked the replacement.
+/// Returns the store change that clears a dropped partition's scrub markers. These mark repaired records that
+/// anti-entropy has yet to check.
 pub(crate) fn forget(partition: PartitionId) -> Change {
     let (start, end) = partition.engine_keys();
     Change::DeleteRange { table: Table::Digests, start: unsure_key(&start), end: unsure_key(&end) }

@@ -20,10 +20,9 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
     KeyspaceId(prefix as u32)
 }
 
-/// Returns the storage key to which a scan should seek, to skip the records of unwanted keyspaces.
+/// Returns the storage key at which the records of the next wanted keyspace start, so that a scan can skip ahead.
 ///
-/// `prefix` encodes the scan's current partition, hash bucket and keyspace. The callback `first(id)` returns the lowest
-/// wanted keyspace id that is at least `id`.
+/// `prefix` is the scan's current position. `first(id)` must return the lowest wanted keyspace id from `id` upwards.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
     let (bucket, keyspace) = (prefix >> 32, prefix as u32);
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));

@@ -1,14 +1,11 @@
-//! Tests a *candidate* (or shadow) plugin on a keyspace's real conflicts, and compares its results with those of the
-//! active resolver. The candidate's results never affect data.
+//! Tests a *candidate* (or shadow) plugin on a keyspace's real conflicts. Its results are compared with those of the
+//! active plugin, and never affect data.
 //!
-//! A conflict is recorded as a [`Trial`] after the write has committed, or after the read is answered. A background
-//! thread runs the candidate on it ([`Trial::run`]), and records any difference in a [`TrialLog`]. Skipped conflicts
-//! and failures of the candidate are counted separately, not as differences.
+//! Each conflict is saved as a [`Trial`] once the write or read is done. A background thread runs the candidate on it,
+//! and records differences in a [`TrialLog`]. Skipped conflicts and failures are counted separately. Every owner runs
+//! its own tests, so one write counts N times.
 //!
-//! Each owner tests the conflicts that it resolves itself, so one write is counted on each of its N owners.
-//!
-//! A data type plugin can be tested too (module `typed`). The candidate repeats the operations and queries that the
-//! active plugin ran, and must return the same answers.
+//! A candidate data type repeats operations and queries instead, and must give the same answers.
 
 use crate::cluster::{Shadow, Shadows};
 use crate::model::id::{Dot, Key, KeyspaceId};
@@ -120,8 +117,8 @@ fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> 
 pub(crate) struct TrialCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// The recorded calls to CRDT plugins and to resolvers that merge values, one entry per call. The proposed
-    /// replacement plugin repeats each call as a test.
+    /// The calls that need values (CRDT operations and merges by value), saved for testing a candidate plugin. One
+    /// entry per call.
     by_value: Vec<Trial>,
 }
 
@@ -130,8 +127,8 @@ impl<'a> TrialCollector<'a> {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Records how the keyspace's active resolver decided a conflict from metadata alone. A candidate resolver later
-    /// decides the same conflict, as a test. Does nothing if the keyspace is not testing a candidate.
+    /// Saves a conflict that was decided from metadata alone, so that a candidate resolver can be tested on it later.
+    /// Does nothing if the keyspace has no candidate.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -150,14 +147,14 @@ impl<'a> TrialCollector<'a> {
         }
     }
 
-    /// Records how the keyspace's active resolver merged the values of some siblings. A candidate resolver later merges
-    /// the same siblings, as a test. Does nothing if the keyspace is not testing a candidate.
+    /// Saves the siblings and the result of a merge by value, so that a candidate resolver can be tested on them later.
+    /// Does nothing if the keyspace has no candidate.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Records a CRDT operation that the keyspace's active data type plugin applied. A candidate plugin later repeats
-    /// the operation, as a test. Does nothing if the keyspace is not testing a candidate.
+    /// Saves an applied CRDT operation, so that a candidate plugin can be tested on it later. Does nothing if the
+    /// keyspace has no candidate.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -210,8 +207,8 @@ impl Trial {
         }
     }
 
-    /// Returns the last of the conflicts recorded for testing a candidate resolver, with the active resolver's verdict.
-    /// Returns `None` if the candidate is a data type plugin instead of a resolver.
+    /// Returns the last recorded conflict, with the active resolver's verdict. Returns `None` in a test of a data type
+    /// plugin.
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {

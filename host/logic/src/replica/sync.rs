@@ -68,8 +68,8 @@ pub enum End {
     PluginDrift,
     /// The peer refused a request.
     Refused(SyncRefused),
-    /// This node can't compute its anti-entropy digests. Either a read of the local store failed, or the store has
-    /// records from a later cluster epoch than the one that the session takes as current.
+    /// This node can't compute its anti-entropy digests: a read failed, or the store has records from an epoch newer
+    /// than the session's.
     Unready,
     /// An answer did not match its request.
     InvalidAnswer,
@@ -119,15 +119,15 @@ pub struct Session {
     /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
     /// sent all records that the peer lacks in that bucket.
     lists: Vec<List>,
-    /// This node sends the records that the peer lacks in key order, and has got as far as this storage key. `None`
-    /// until this node has compared the peer's fingerprints with its own records.
+    /// The storage key up to which this node has sent the records that the peer lacks. `None` before the records are
+    /// compared.
     sent_upto: Option<Bytes>,
     /// The fingerprints of the peer's records that this node lacks.
     wants: Vec<Prints>,
     /// The storage key up to which the peer has delivered the records that this node requested.
     received_upto: Bytes,
-    /// Whether the anti-entropy peer has left merged records out of an answer, to fit the message size limit. The peer
-    /// merges the records that this node sends, and normally returns each result that differs from what was sent.
+    /// Whether the peer ran out of room in an answer, and so may not have returned all records that it merged with
+    /// ours.
     truncated: bool,
     /// The number of repeated anti-entropy comparisons, per hash bucket. A bucket is compared again if one of its
     /// records changes on the peer before this node has fetched it.
@@ -174,8 +174,8 @@ impl Bulk {
         (!buckets.is_empty()).then_some((way, buckets))
     }
 
-    /// Removes the hash buckets that anti-entropy has fully transferred from the queue for direction `way`. If `more`
-    /// is set, the next request resumes after the storage key `next`.
+    /// Removes the fully transferred hash buckets from the push or pull queue. If `more` is set, the next request
+    /// resumes after the storage key `next`.
     fn advance(&mut self, way: Way, more: bool, next: Bytes) {
         let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
@@ -263,9 +263,8 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
         if self.plan.is_empty() && bulk.is_none() && !page_left {
-            // Report a partition move as incomplete only if the new owner failed to store records. Ignore records that
-            // a previous owner failed to merge back: its disk may stay full until the move lets it delete the
-            // partition.
+            // Only records that the new owner failed to store make a move incomplete. Failures on the previous owner
+            // must not block the move: its disk may stay full until the move ends.
             let lacking = if self.push_only { self.missed } else { self.refused };
             let partial = lacking > 0 && range.age == Age::Any;
             return SyncAction::Done(if partial { End::Partial } else { End::Repaired });
@@ -392,12 +391,11 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
-    /// Plans which records to hand over to the peer. `lists` holds the fingerprints of the records that the peer
-    /// already has, one list per hash bucket.
+    /// Plans which records to hand over. `lists` holds the fingerprints of the peer's records, one list per hash
+    /// bucket.
     ///
-    /// The peer truncates lists to fit its answer into one message. A truncated list is normally requested again. But
-    /// the first list had the whole message to itself, so it can never fit. If it is truncated, this node sends its
-    /// whole bucket.
+    /// A list that was cut off at the message size limit is requested again. If even the first list was cut off, it can
+    /// never fit, so its whole bucket is sent instead.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
             let at = self.bulk.push.partition_point(|other| other < bucket);
@@ -408,8 +406,8 @@ impl Session {
         (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
     }
 
-    /// Advances anti-entropy past the records that this node has sent, up to the storage key `next`. Once a hash bucket
-    /// is completely sent, the peer's list of record fingerprints for that bucket is discarded.
+    /// Notes that the records up to the storage key `next` are sent, and drops the peer's fingerprints for the finished
+    /// buckets.
     fn advance_lists(&mut self, more: bool, next: Bytes) {
         let bucket = Place::of_engine_key(&next).filter(|_| more).map(|place| place.bucket);
         let at = self.lists.iter().position(|list| Some(list.bucket) == bucket);
@@ -433,9 +431,8 @@ impl Session {
         self.ask(SyncAsk::Repair { range, nonce, records, wants, after: self.received_upto.clone() })
     }
 
-    /// Removes the `records` that the anti-entropy peer has sent from `wants`, the per-bucket lists of records still to
-    /// fetch. The last request covered the first `asked` lists, which are now removed. If `more` is set, the answer
-    /// stopped at the storage key `next`, so the lists from that key's bucket onwards stay.
+    /// Updates `wants`, the records still to fetch, after the peer has answered a request for `asked` buckets. If
+    /// `more` is set, the answer was cut off at the storage key `next`.
     fn advance_wants(&mut self, asked: usize, records: &[(Key, Record)], more: bool, next: Bytes) {
         let print = |(key, record): &(Key, Record)| {
             let engine_key = key.engine_key(self.partition_bits);
@@ -449,9 +446,8 @@ impl Session {
         let bucket = Place::of_engine_key(&next).map(|place| place.bucket);
         let at = self.wants.iter().take(asked).position(|want| Some(want.bucket) == bucket).unwrap_or(0);
         let done = self.wants.drain(..if more { at } else { asked });
-        // The peer omits a requested record if the record has changed since the comparison. The next anti-entropy
-        // session normally repairs it. But compare its bucket again now if the partition is moving, because a move
-        // needs every record. Also do so if the peer has left records out of a full answer.
+        // Some requested records did not arrive, for example because they changed on the peer. Normally the next
+        // session repairs them. Retry now if the partition is moving, or if the peer's answer ran out of room.
         let replaced = done.filter(|want| !want.prints.is_empty()).map(|want| want.bucket);
         if self.range.age == Age::Any || self.truncated {
             for bucket in replaced.collect::<Vec<u16>>() {

@@ -139,9 +139,8 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     Ok(engines)
 }
 
-/// Loads the plugins in `storage.previous_adapters` that are needed to decode existing values, for example to decrypt
-/// them. `forms` lists the encodings of the stored values. `chain` holds the value-encoding plugins that are already
-/// loaded.
+/// Loads the plugins that only decode existing values, such as those in `storage.previous_adapters`. `forms` lists the
+/// encodings found in the store, and `chain` the plugins already loaded.
 fn earlier(
     sandbox: &Sandbox,
     storage: &Storage,

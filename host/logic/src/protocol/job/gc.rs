@@ -40,8 +40,8 @@ pub struct Purge {
     /// The GC watermark: tombstones up to this epoch and timestamp are purged. All owners of the partition have the
     /// same writes up to the watermark.
     pub watermark: Watermark,
-    /// Extends the purge to values that expired before a given time, and to tombstones of causal keyspaces up to a
-    /// given epoch. `None`: purge only last-write-wins tombstones, as earlier releases do.
+    /// The limits up to which expired values and tombstones of causal keyspaces are purged. `None`: purge only
+    /// last-write-wins tombstones, as older releases do.
     pub horizon: Option<Horizon>,
     pub rules: BTreeMap<KeyspaceId, PurgeRule>,
     /// Whether the purge must scan all records of the partition. Set if the indexes of tombstones and of expiring
@@ -62,8 +62,7 @@ pub enum GcOutcome {
         /// The earliest timestamp among the hints that are still stored.
         least: Option<Hlc>,
     },
-    /// Tombstone GC's check for old hints found one that this node has not delivered yet. The field is the owner that
-    /// the hint is addressed to.
+    /// This node has not yet delivered an old hint to the given owner, so tombstone GC must wait.
     HintPending(NodeId),
     Flushed,
     Purged {

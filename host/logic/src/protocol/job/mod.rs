@@ -126,8 +126,7 @@ impl Job {
                 ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
             },
             Self::Move(job) => match job.work {
-                // Listing the stored partitions and checking free space run in the background, where they can't delay
-                // writes. After a large delete, the storage engine can be slow to find the next record.
+                // These jobs must not delay writes, and listing partitions can be slow after a large delete.
                 MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },

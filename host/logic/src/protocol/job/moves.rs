@@ -40,15 +40,15 @@ pub enum MoveWork {
     },
 }
 
-/// Selects the keyspaces whose records are removed from a partition. Ownership depends on the keyspace's replication
-/// factor: a node may be an owner for N = 5, but not for N = 3.
+/// Selects the keyspaces to delete when this node gives up a partition. The node may still own the partition for
+/// keyspaces with a higher replication factor.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyspaceFilter {
-    /// The lowest replication factor at which this node keeps a keyspace's records when it drops the partition. This
-    /// protects a keyspace whose factor was raised after the drop was planned.
+    /// Only keyspaces with a replication factor below this are deleted. This protects a keyspace whose factor was
+    /// raised after the deletion was planned.
     pub below: u8,
-    /// The keyspaces whose records this node may delete, because the current owners are known to have copies. Other
-    /// keyspaces are kept: if a keyspace's replication factor was just lowered, this node may still have the only copy.
+    /// The keyspaces that are safe to delete, because the current owners are known to have copies. For any other
+    /// keyspace, this node may hold the only copy.
     pub keyspaces: Vec<KeyspaceId>,
 }
 

@@ -21,8 +21,8 @@ pub struct WriteJob {
     pub version: Version,
     /// The dots that the version supersedes.
     pub superseded: Context,
-    /// If set, the local store allocates a dot for the new version. The number is a current reading of the hybrid
-    /// logical clock, which the dot allocator ([`crate::index::dots`]) needs.
+    /// If set, the local store allocates a dot for the new version. Holds the current hybrid logical time, to which the
+    /// dot's counter jumps if counting on could reuse a dot.
     pub allocate_dot: Option<u64>,
     /// Whether to reject the write if the stored version is newer. This applies to clients' writes, and never to
     /// repairs.
@@ -33,10 +33,8 @@ pub struct WriteJob {
     pub policy: Policy,
     /// Overwrite a stored version with the same dot. Set when scrub found that the stored record is corrupt.
     pub replaces: bool,
-    /// The dots of sibling versions that the store must already hold before it applies this write.
-    ///
-    /// The write's causal context deletes older versions. That is safe only once all siblings that replace them are
-    /// stored. Empty if this write alone replaces the older versions.
+    /// The dots of siblings that must be stored before this write. Otherwise the write could delete older versions
+    /// before all their replacements have arrived. Empty if this write alone replaces them.
     pub required_dots: Vec<Dot>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
@@ -64,11 +62,10 @@ pub struct Apply {
     pub connection: u64,
     /// The coordinator's wall clock in Unix milliseconds, which decides whether the value has expired.
     pub wall_ms: u64,
-    /// Neither the request nor the keyspace sets a lifetime, so an existing value keeps its expiry.
+    /// Whether an existing value keeps its expiry. True if neither the request nor the keyspace sets a lifetime.
     pub keeps_expiry: bool,
-    /// Whether a newly created CRDT value stores its creation time. A delete then also removes concurrent states of the
-    /// key that were created before it ([`crate::model::lineage`]). True once all members can read values that include
-    /// the time.
+    /// Whether a new CRDT value stores its creation time, which lets a delete also remove concurrent states. True once
+    /// all members can read that format.
     pub with_lineage: bool,
 }
 
@@ -89,8 +86,8 @@ pub enum ApplyAction {
     Delete,
     /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
     Replace(Bytes),
-    /// A retried CRDT operation, which only replicates the existing state again. The field is the dot of the earlier
-    /// attempt, which was applied but may have missed its quorum.
+    /// A retry of the CRDT operation with this dot, which was applied but may have missed its quorum. Only replicates
+    /// the current state again.
     Rewrite(Dot),
     /// Change nothing, and report whether this replica has stored an earlier attempt of the operation.
     Dedup,

@@ -32,8 +32,8 @@ pub enum ScrubWork {
         /// The merge of the other owners' records of the key. Empty if no other owner has the key.
         record: Record,
     },
-    /// A request to mark these keys' records as trusted on disk. Scrub has repaired them, and anti-entropy has since
-    /// compared them with the other owners. The mark saves repeating the comparison after a restart.
+    /// A request to note on disk that anti-entropy has checked these repaired records, so that a restart does not
+    /// repeat the check.
     Trust { keys: Vec<Key> },
 }
 

@@ -22,14 +22,13 @@ use bytes::Bytes;
 struct Base {
     /// The key's CRDT states that are neither deleted nor expired.
     states: Vec<Bytes>,
-    /// Two timestamps to copy from the key's current CRDT states into the updated state: when the value was created,
-    /// and the cutoff set by the latest delete or expiry. A value created before the cutoff counts as deleted.
+    /// The creation time and the delete cutoff that the updated state inherits. States created before the cutoff count
+    /// as deleted.
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// The timestamp to store in the tombstone if this write deletes the CRDT. Each CRDT state records when its value
-    /// was created. States with an earlier creation time count as deleted, even if a concurrent operation has updated
-    /// them.
+    /// The tombstone's cutoff if this write deletes the CRDT. A state created before the cutoff counts as deleted, even
+    /// if it was updated concurrently.
     cutoff_all: Hlc,
 }
 
@@ -69,11 +68,10 @@ impl Content {
 }
 
 impl Slot {
-    /// Applies a write to a CRDT. First joins the local states with the states that the coordinator read from a quorum.
-    /// The result is one new version, which supersedes all of these states. If the plugin fails, the record is
-    /// unchanged.
+    /// Applies a write to the join of the local CRDT states and those from the quorum read. One new version supersedes
+    /// them all. If the plugin fails, the record is unchanged.
     ///
-    /// If the write is a retry that this replica has already applied, only the joined state is written.
+    /// A retry of an applied write stores only the join.
     pub(super) fn apply(
         &mut self,
         i: usize,
@@ -87,9 +85,8 @@ impl Slot {
             return WriteOutcome::DedupAnswer(None);
         }
         if self.failed.is_some() {
-            // An earlier error, such as a failed read, fails all writes to this record in the group commit. The
-            // `Stored` returned here never reaches the client: it is overwritten with that error before the commit
-            // returns.
+            // This `Stored` is a placeholder. The record has already failed in this group commit, so the commit
+            // replaces the outcome with that error.
             self.jobs.push(i);
             return WriteOutcome::Stored;
         }
@@ -178,8 +175,8 @@ impl Slot {
                 })?;
                 Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
             }
-            // A retried CRDT write only replicates the key's current state again. The value was deleted or has expired
-            // since the first attempt, so that state is a tombstone.
+            // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
+            // deleted or has expired.
             ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
             ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
                 ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
@@ -195,8 +192,7 @@ impl Slot {
         }
     }
 
-    /// Looks up the deduplication entry of the CRDT operation in `job`. An entry means that the operation was already
-    /// applied. Searches the current group commit first, and then the store.
+    /// Returns the receipt of the CRDT operation in `job` if it was already applied, in this group commit or earlier.
     fn receipt(&self, job: &WriteJob, ports: Ports<'_>) -> Result<Option<Receipt>, StoreError> {
         let Some(id) = job.receipt else { return Ok(None) };
         let new = self.receipts.iter().find(|receipt| receipt.id == id).copied();
@@ -216,11 +212,8 @@ impl Slot {
         }
     }
 
-    /// Collects the versions to which a CRDT write is applied: those in the local record, and those that the
-    /// coordinator read from a quorum.
-    ///
-    /// A version is omitted if either source shows that it is superseded. For the quorum read, that means its causal
-    /// context covers the version, but it did not return the version.
+    /// Merges the local versions with those from the coordinator's quorum read, as the input of a CRDT write. Omits
+    /// versions that either side has superseded.
     fn inputs(&self, mut held: Vec<Version>, job: &WriteJob, Apply { seen, .. }: &Apply) -> Vec<Version> {
         let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
         let theirs = seen.iter().filter(|v| !self.superseded.covers(v.dot) && !has(&held, v.dot));

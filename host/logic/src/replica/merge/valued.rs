@@ -1,8 +1,7 @@
 //! Resolves conflicts at write time with a resolver that merges the siblings' values.
 //!
-//! After a merge, the record does not remember the dots of the siblings that it merged. So a hint, a repair or a
-//! lagging owner may deliver one of them again, and the resolver then merges it with the earlier result. This is
-//! harmless, because a resolver must be idempotent, commutative and associative.
+//! A sibling may be merged twice, for example if a hint delivers it again. That is harmless, because a resolver must be
+//! idempotent, commutative and associative.
 
 use super::{Candidate, Ports, Slot, siblings};
 use crate::index::metadata::Row;

@@ -1,7 +1,7 @@
 //! Deletes the records of dropped keyspaces.
 //!
-//! A partition has such records as long as it has anti-entropy digests for a dropped keyspace. These digests are reset
-//! only after the records are deleted. So an interrupted deletion resumes after a restart.
+//! An interrupted deletion resumes after a restart: the keyspace's anti-entropy digests are reset last, so they show
+//! where work remains.
 
 use super::{DROP_RECORDS_MAX, PART_BYTES_MAX, remove, reset_deltas};
 use crate::index::purgeable::PurgeEntries;
@@ -31,8 +31,7 @@ pub(super) fn sweep(ports: Ports<'_>, next: KeyspaceId, from: &Bytes) -> Result<
         let left = reset_deltas(ports, partition, is_dropped);
         remove(ports, Vec::new(), left, Durability::Os)?;
     }
-    // The caller deletes the records of dropped keyspaces batch by batch, resuming at the key `next`. When this
-    // partition is finished, return an empty key, so that the next batch starts over and picks another partition.
+    // If this partition is finished, return an empty key, so that the next batch picks another partition.
     Ok(MoveOutcome::Swept { records, next: Some(rest.unwrap_or_default()) })
 }
 
@@ -116,9 +115,8 @@ mod tests {
             let jobs: Vec<WriteJob> = (1..=KEYS).map(write).collect();
             assert!(merge_writes(disk.ports(&FakeResolver::Work), &jobs).0.iter().all(|outcome| outcome.is_stored()));
         }
-        // Simulate dropping the second and the fourth of five keyspaces: this node now knows only the first and the
-        // third. The dropped keyspaces' records must be deleted. The fifth keyspace's records must stay: ids are
-        // assigned in ascending order, and its high id marks it as just created.
+        // Of five keyspaces, the node now knows only the first and the third. The second and the fourth count as
+        // dropped. The fifth must keep its records: its id is so high that it must be new.
         known(&[LWW.0, LWW.0 + 2]);
         let (mut from, mut parts, mut removed) = (Bytes::new(), 0, 0);
         loop {

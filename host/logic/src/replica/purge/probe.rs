@@ -1,8 +1,7 @@
-//! Checks whether it is safe to purge tombstones in a keyspace with a custom resolver.
+//! Checks whether tombstones can be purged safely under a custom resolver.
 //!
-//! Once the GC watermark has passed a tombstone, only later writes can arrive. Purging is safe only if the resolver
-//! would prefer every such write to the tombstone. This module checks that by running the resolver on sample conflicts
-//! between a tombstone and a later write. The samples are fixed, so all nodes get the same result.
+//! A purge is unsafe if the resolver could let a tombstone win against a later write. So this module tries the resolver
+//! on samples of such conflicts. The samples are fixed, so all nodes get the same result.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
 use crate::model::time::Hlc;
@@ -11,12 +10,11 @@ use alloc::vec::Vec;
 
 /// The timestamp of the tombstone in each test conflict.
 const DELETED: Hlc = Hlc::from_ms(1_800_000_000_000);
-/// To check that a resolver prefers later writes to a tombstone, sample writes follow a tombstone by these delays: one
-/// clock tick, a millisecond, a second, an hour and a year.
+/// How long after a tombstone the sample writes occur: one clock tick, a millisecond, a second, an hour and a year. The
+/// resolver must let each write win.
 const DELAYS: [Hlc; 5] =
     [Hlc(1), Hlc::from_ms(1), Hlc::from_ms(1_000), Hlc::from_ms(3_600_000), Hlc::from_ms(31_536_000_000)];
-/// The sample writes used to check that a resolver prefers later writes to a tombstone. Each is a value's size and
-/// hash. `None` stands for a write that is itself a tombstone.
+/// The size and hash of each sample value that must win against an earlier tombstone. `None` stands for a delete.
 const VALUES: [Option<(u32, u64)>; 6] = [
     None,
     Some((0, 0x2D06_8005_38D3_94C2)),

@@ -33,8 +33,7 @@ pub(super) struct Rules<'a> {
     watermark: Watermark,
     horizon: Option<Horizon>,
     resolve: &'a dyn Resolve,
-    /// Caches, for each resolver plugin, whether it always prefers a later write to a tombstone
-    /// ([`yields_to_later_writes`]). If a resolver lets the tombstone win, purging the tombstone is unsafe.
+    /// Caches the result of [`yields_to_later_writes`] for each resolver: whether its tombstones are safe to purge.
     probed: BTreeMap<ResolverHash, Option<bool>>,
 }
 
@@ -49,9 +48,8 @@ impl<'a> Rules<'a> {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
-            // Keep the records of causal keyspaces and of custom resolvers until the cluster has agreed on a limit for
-            // purging them, the horizon. Until then, another owner may run an older release that can't purge them. The
-            // first purge with a horizon scans the whole partition, so it finds them again.
+            // Older releases can't purge these tombstones, and all owners must purge alike. So keep them until every
+            // node is upgraded, which `horizon` signals.
             (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
         }
     }
@@ -80,9 +78,8 @@ impl<'a> Rules<'a> {
         let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);
         let epoch = if hides_others { horizon.causal } else { self.watermark.epoch };
         let watermark = Watermark { epoch, ..self.watermark };
-        // A CRDT's tombstone holds a cutoff timestamp, and deletes every value created before it. Purge the tombstone
-        // only once all new writes are sure to be later than the cutoff. Otherwise a new value could get an earlier
-        // timestamp, and an owner that still has the tombstone would delete it.
+        // An owner that still has a CRDT's tombstone would delete any new value dated before its cutoff. So purge only
+        // once all new writes are sure to be later than the cutoff.
         Verdict::purge_if(versions.iter().all(|v| watermark.covers(v.epoch, v.written.max(v.lineage.cutoff))))
     }
 

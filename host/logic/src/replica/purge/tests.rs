@@ -26,8 +26,8 @@ fn purge(disk: &Disk, watermark: Watermark, whole: bool) -> u64 {
     purge_with(disk, (watermark, None), whole, FakeResolver::Work)
 }
 
-/// Runs tombstone GC on all partitions, and returns the number of removed records. `expired_ms` is the latest expiry
-/// time to purge. `causal` is the last cluster epoch to purge in keyspaces that track causal contexts.
+/// Runs tombstone GC on all partitions, and returns the number of removed records. Also purges values that expired by
+/// `expired_ms`, and tombstones of causal keyspaces up to the epoch `causal`.
 fn purge_to(disk: &Disk, watermark: Watermark, (expired_ms, causal): (u64, u64)) -> u64 {
     purge_with(disk, (watermark, Some(Horizon { expired_ms, causal: Epoch(causal) })), false, FakeResolver::Work)
 }

@@ -27,7 +27,7 @@ fn scan_from(disk: &Disk, partition: PartitionId, bucket: u16) -> Scanned {
     }
 }
 
-/// Scrubs all partitions. Returns the result of verifying each hash bucket that the scan reported as possibly corrupt.
+/// Scrubs all partitions, then rechecks each hash bucket that looked corrupt. Returns the results of the rechecks.
 fn scrub_all(disk: &Disk) -> Vec<(Place, Checked)> {
     let mut found = Vec::new();
     for partition in (0..1 << PARTITION_BITS).map(PartitionId) {

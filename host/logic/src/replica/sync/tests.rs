@@ -224,8 +224,8 @@ fn an_empty_owner_is_filled_from_either_side() {
     }
 }
 
-/// Anti-entropy must work when the peer has far more keys in one hash bucket than the initiator. The initiator splits
-/// the bucket into slices based on its own few keys. Each slice then covers thousands of the peer's keys.
+/// Anti-entropy must work if the initiator has one key in a bucket and the peer has thousands. The initiator then
+/// splits the bucket far too coarsely for the peer.
 #[test]
 fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     const ITEMS: u64 = 12_000;
@@ -467,8 +467,7 @@ fn the_next_session_recovers_from_a_link_lost_at_any_message() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Anti-entropy makes two owners with arbitrary records equal. Each owner starts three sessions: for the records of
-    /// the current epoch, of the previous epoch, and of all older epochs.
+    /// Anti-entropy makes two owners equal, whatever records they start with and whichever epochs those are from.
     #[test]
     fn owners_become_equal(
         left in prop::collection::vec((0usize..400, 1u64..4, 1u64..1_000), 0..300),

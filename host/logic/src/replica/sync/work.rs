@@ -13,17 +13,14 @@ use bytes::Bytes;
 use core::ops::{ControlFlow, RangeInclusive};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The target number of keys per slice. Anti-entropy splits a hash bucket into slices, and computes a digest for each.
-/// To find a differing key, the owners first compare the slices' digests. They then compare the hashes of single
-/// records, but only in a slice that differs.
+/// The target number of keys per slice, the part of a hash bucket that one digest covers. If a slice's digests differ,
+/// anti-entropy compares its records one by one.
 pub const SLICE_KEYS: usize = 32;
 
-/// The maximum number of record fingerprints that an anti-entropy answer lists for one slice of a hash bucket. The
-/// limit bounds memory.
+/// The maximum number of record fingerprints that an anti-entropy answer lists for one slice of a bucket, to bound
+/// memory.
 ///
-/// The initiator splits a bucket into slices based on its own record count. So if its peer has far more records, a
-/// slice can exceed this limit. A later round finds the omitted records: by then the initiator has more records, and
-/// uses more slices.
+/// The limit is reached if the peer has far more records than the initiator. A later round finds the omitted records.
 const SLICE_PRINTS_MAX: usize = 4_096;
 
 /// The approximate maximum number of bytes that one anti-entropy disk job reads. The job checks this limit between
@@ -62,9 +59,8 @@ struct Scan<'a> {
     whole: bool,
 }
 
-/// Returns two hashes for anti-entropy, both seeded with the session's nonce. The first covers the key, and its high
-/// bits assign the record to a slice of its hash bucket. The second also covers the contents, and is the record's
-/// fingerprint.
+/// Returns a hash of the key, which selects the record's slice of its bucket, and a hash of key and contents, which is
+/// the record's fingerprint.
 pub(super) fn print(nonce: u64, engine_key: &[u8], record: &Record) -> (u64, u64) {
     let slice = xxh3_64_with_seed(engine_key, nonce);
     (slice, xxh3_64_with_seed(&record.digest().to_le_bytes(), slice))
@@ -89,8 +85,7 @@ impl Seen<'_> {
 }
 
 impl Scan<'_> {
-    /// Visits the records of a hash bucket, skipping damaged ones. An anti-entropy session compares only the writes
-    /// from a range of cluster epochs. Records with no version in that range are skipped too.
+    /// Visits a hash bucket's intact records that have a version from the epochs being compared.
     fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
@@ -239,8 +234,7 @@ fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
             }
             if bytes >= bytes_max {
                 more = true;
-                // No more records fit into the message. Keep scanning anyway, to cross local records off the peer's
-                // list, `theirs`. What remains are the records that only the peer has.
+                // The message is full. Scan on anyway, to find out which records in the peer's list this node lacks.
                 return if theirs.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
             let Some(key) = Key::from_engine_key(seen.engine_key) else { return ControlFlow::Continue(()) };
@@ -266,8 +260,7 @@ fn fetch(
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
-            // This anti-entropy answer is full, so stop adding the results of merging the requester's records. The
-            // requester will find the remaining differences when it compares those hash buckets again.
+            // The answer is full. The requester finds the remaining differences when it compares these buckets again.
             more = true;
             break;
         }

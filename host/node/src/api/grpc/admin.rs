@@ -175,8 +175,8 @@ fn too_many() -> Fault {
     )
 }
 
-/// Streams the progress of a requested anti-entropy repair, until no partition remains to be compared. `before` holds
-/// the counters at the start of the repair, which are subtracted from the current counters.
+/// Streams the progress of an anti-entropy repair until it ends. The counts are relative to `before`, taken when the
+/// repair began.
 fn progress(handle: Handle, before: SyncStats) -> BoxStream<'static, Result<RepairProgress, Status>> {
     let next = |state: Option<(Handle, SyncStats)>| async move {
         let (handle, before) = state?;

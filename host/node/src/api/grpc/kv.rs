@@ -70,9 +70,8 @@ impl KvService {
         let signer = handle.signer(&request);
         let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
         caller.charge(&reply);
-        // Fail the call if this reply exceeds the memory budget for responses that clients have not read yet. To check,
-        // reserve the reply's size and release it at once. The reply stays within the budget, because the gRPC response
-        // body reserves it again before this task yields.
+        // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the gRPC body
+        // makes the lasting reservation, before this task yields.
         drop(unread.hold(&reply)?);
         Ok((reply, signer))
     }
@@ -109,8 +108,8 @@ impl Kv for KvService {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.get(message)).await?;
         match convert::found(reply, &signer) {
-            // A not-found error carries the key's causal context in headers, which clients limit to a few KiB. So if
-            // the context is large, send a normal response instead of the error.
+            // Report an absent key with an empty response instead of `NotFound` if its causal context is large. An
+            // error carries the context in headers, which clients limit to a few KiB.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
                 Ok(Response::new(GetResponse { context, session, ..GetResponse::default() }))
             }

@@ -39,8 +39,8 @@ const RESPONSE_BYTES_MAX: usize = (4 << 20) - (4 << 10);
 /// An upper bound on the encoded size of one operation's result in a `Kv.Session` stream. It excludes values and
 /// variable-length tokens, such as causal contexts.
 const SMALL_RESULT_BYTES: usize = 64;
-/// The initial estimate of an operation's result size in a `Kv.Session` gRPC stream. Results need memory, so a larger
-/// estimate lets fewer operations run concurrently. This value allows full concurrency on an idle node.
+/// The result size that a session assumes at first when it budgets memory for operations. It is small enough not to
+/// limit concurrency on an idle node.
 const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
@@ -195,16 +195,15 @@ impl<I> Session<I> {
             if bytes + size > RESPONSE_BYTES_MAX && !results.is_empty() {
                 break;
             }
-            // Leave error responses out of the estimate of result sizes. A short error response may replace a result
-            // that was too large to send, and would wrongly lower the estimate.
+            // Leave errors out of the size estimate: a short error may stand for a result that was too large to send.
             if !matches!(result.result, Some(session_result::Result::Error(_))) {
                 // Estimate the next result's size as the largest recent size, decaying by 1/128 per result. One large
                 // result is thus forgotten after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);
             }
             bytes += size;
-            // Taking a result from `ready` releases its share of the memory budget. The gRPC response body reserves
-            // that share again before this task yields, so the result stays counted.
+            // The result leaves the memory budget only briefly: the gRPC response body counts it again before this task
+            // yields.
             results.extend(self.ready.pop_front().map(|(result, _)| result));
         }
         SessionResponse { welcome: None, results }

@@ -159,9 +159,8 @@ async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<G
     let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    // Fail the request if this reply exceeds the memory budget for responses that clients have not read yet. To check,
-    // reserve the reply's size and release it at once. The reply stays within the budget, because the HTTP response
-    // body reserves it again before this task yields.
+    // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the HTTP body makes
+    // the lasting reservation, before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
     Ok(convert::found(reply, &signer)?)
 }

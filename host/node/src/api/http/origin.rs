@@ -1,9 +1,8 @@
-//! Protects against cross-site request forgery (CSRF). A page of another site must not write through the browser of a
-//! user who can reach this node, unless `listen.http_origins` lists that site.
+//! Protects against cross-site request forgery (CSRF): other sites may write through a user's browser only if
+//! `listen.http_origins` lists them.
 //!
-//! The node checks the headers `Sec-Fetch-Site` and `Origin`. Browsers omit the first over plain HTTP (except to
-//! localhost), and the second with a GET. If both are missing, the node shows a page that asks the user to confirm the
-//! write.
+//! The headers `Sec-Fetch-Site` and `Origin` tell where a request comes from. A browser may omit both, as in a GET over
+//! plain HTTP. The node then asks the user to confirm the write.
 
 use super::answer::Refusal;
 use axum::Router;
@@ -74,9 +73,8 @@ pub(super) fn check(headers: &HeaderMap, allowed: &[String]) -> Result<(), Refus
     Err(Refusal::new(StatusCode::FORBIDDEN, "CROSS_SITE", message))
 }
 
-/// Returns a page that asks the user to confirm a write, if a browser sent neither `Sec-Fetch-Site` nor `Origin`. This
-/// protects `GET /set`, which writes a value despite being a GET, against cross-site requests. Returns `None` if either
-/// header is present, because `check` then verifies the request's origin.
+/// Returns a page that asks the user to confirm a write, if a browser sent neither `Sec-Fetch-Site` nor `Origin`. Such
+/// a request could come from any site.
 pub(super) fn confirm(headers: &HeaderMap) -> Option<Response> {
     let browser = headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
     let silent = !headers.contains_key(SEC_FETCH_SITE) && !headers.contains_key(ORIGIN);

@@ -44,8 +44,7 @@ impl TryFrom<String> for Adapter {
             "compress" => Ok(Self::Compress),
             "encrypt" => Ok(Self::Encrypt),
             "bitcask" => Ok(Self::Bitcask),
-            // Don't take a name with a comma as a plugin's file path. It is a comma-separated list of adapters from the
-            // command line, which may contain paths.
+            // Text with a comma is a list of adapters from the command line, not one path.
             path if (path.contains('/') || path.ends_with(".wasm")) && !path.contains(',') => {
                 Ok(Self::Component(path.into()))
             }

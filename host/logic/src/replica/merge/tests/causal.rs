@@ -66,8 +66,8 @@ fn a_late_copy_does_not_resurrect_a_superseded_version() {
     let second = local_write(20, "eggs", &read(&here).1);
     assert_eq!(commit_group(&here, std::slice::from_ref(&second)), [allocated(11)]);
     assert_eq!(commit_group(&there, &[replicated(&second, 11, true)]), [WriteOutcome::Stored]);
-    // The write "eggs" supersedes the write "milk", but arrives first. The owner must acknowledge "milk" without
-    // demanding a newer timestamp. Test both senders of "milk": the coordinator and hinted handoff.
+    // "eggs" supersedes "milk", but arrived first. The late "milk" must be acknowledged, not rejected as stale, whether
+    // it comes from the coordinator or from a hint.
     for fresh in [true, false] {
         assert_eq!(commit_group(&there, &[replicated(&first, 10, fresh)]), [WriteOutcome::Stored]);
         assert_eq!(read(&there), read(&here));
@@ -115,8 +115,8 @@ fn the_dots_of_a_lost_record_are_never_allocated_again() {
     disk.restart();
     let restore = ScrubWork::Restore { key: cart(), record: other.record(&cart()) };
     assert_eq!(crate::replica::scrub::work(disk.ports(&FakeResolver::Work), &restore), ScrubOutcome::Restored);
-    // This disk stored three writes, but its record was restored from a copy that has only the first. Simulate a repair
-    // that delivers the first write again. New writes must still not reuse the dots of the two lost writes.
+    // The restore lost the last two of three writes. Their dots must not be reused, even after a repair delivers the
+    // first write again.
     commit_group(&disk, &[replicated(&writes[0], 10, false)]);
     assert_eq!(commit_group(&disk, &[local_write(50, "new", &Context::default())]), [allocated(50)]);
     assert_eq!(commit_group(&disk, &[local_write(60, "newer", &Context::default())]), [allocated(51)]);
@@ -265,8 +265,8 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     let one = replicated(&local_write(11, "eggs", &seen), 11, false);
     let two = replicated(&local_write(12, "bread", &Context::default()), 12, false);
     commit_group(&here, &[one.clone(), two.clone()]);
-    // Anti-entropy sends the two siblings as two writes, and only the second carries the causal context that deletes
-    // the old value. Deliver only the second write, as if the receiver had failed to store the first.
+    // Deliver only the second sibling, as if the first had been lost. It must be refused, because it would delete the
+    // old value that both siblings replace.
     let last = WriteJob { superseded: seen, required_dots: vec![one.version.dot], ..two };
     assert_eq!(commit_group(&there, std::slice::from_ref(&last)), [WriteOutcome::Refused(Refused::Busy)]);
     assert_eq!(read(&there).0, ["milk"]);

@@ -83,8 +83,7 @@ fn an_operation_joins_and_supersedes_the_states_of_other_owners() {
     let next = operate(20, "b", &there.record(&tally()));
     let outcome = commit_group(&here, std::slice::from_ref(&next)).remove(0);
     assert_eq!(lines(&here), ["1/1/10 a\n1/1/11 b\n2/2/7 x"]);
-    // The replica `there` holds two sibling CRDT states, one of them written by node 2. Send it the merged state, and
-    // then node 2's state again. Only the merged state must remain.
+    // The merged state must replace both siblings on the other replica, even if one of them arrives again afterwards.
     let copy = replicated(&next, &outcome);
     assert_eq!(commit_group(&there, &[copy, theirs]), [WriteOutcome::Stored, WriteOutcome::Stored]);
     assert_eq!((lines(&there), there.record(&tally()).digest()), (lines(&here), here.record(&tally()).digest()));

@@ -82,9 +82,8 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
     }
 
-    /// Computes a keyspace's definition after `changes`. Returns the keyspace's id, the N, R and W that are currently
-    /// in effect, and the new definition. If new values of N, R and W need a rebalancing, they take effect only when
-    /// the rebalancing completes.
+    /// Returns a keyspace's id, its current N, R and W, and its definition after `changes`. New values of N, R and W
+    /// take effect only after any rebalancing that they need.
     fn altered(
         &self,
         state: &State,

@@ -110,9 +110,8 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Checks that a keyspace uses causal contexts if and only if its resolver keeps siblings. Without contexts, clients
-/// could never replace the siblings. With contexts, a resolver that discards concurrent versions could silently lose
-/// writes.
+/// Checks that a keyspace is causal if and only if its resolver keeps siblings. Clients need causal contexts to replace
+/// siblings. And a causal keyspace could silently lose writes if its resolver discarded concurrent versions.
 fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(

@@ -189,8 +189,8 @@ fn stalled(load: &Load) -> Option<String> {
     })
 }
 
-/// Builds the error for a request that failed after some of its membership changes were accepted. The error's reason
-/// code must not claim that nothing was done, because clients would then retry the whole request automatically.
+/// Builds the error for a request whose membership changes were only partly accepted. It must not say that nothing was
+/// done, or clients would retry the whole request.
 fn partly(granted: usize, changes: usize, fault: Fault) -> Fault {
     if granted == 0 {
         return fault;
@@ -209,9 +209,8 @@ fn alive(node: NodeId) -> Fault {
     Fault::new(Reason::NodeAlive, message)
 }
 
-/// Converts the refusal of a proposed membership change into an error for the client. [`Refusal::Order`] means that the
-/// change does not fit the cluster's current state. Once the ring exists, the only cause is a member in the wrong state
-/// (such as joining or dead), so the error says that.
+/// Converts the refusal of a membership change into an error for the client. Here [`Refusal::Order`] can only mean that
+/// a member is in the wrong state, such as joining or dead.
 fn refused(refusal: Refusal) -> Fault {
     match refusal {
         Refusal::Order(message) => Fault::new(Reason::WrongMemberState, message),

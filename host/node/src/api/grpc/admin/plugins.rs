@@ -51,8 +51,8 @@ impl AdminService {
             bytes: about.bytes,
             role: about.role,
         };
-        // Propose the plugin through Raft in a separate task, so that a client's disconnect can't cancel the proposal.
-        // A cancelled proposal might still commit, while this node discards the only copy of the plugin's file.
+        // Propose in a separate task, which a client's disconnect can't cancel. Cancelling would discard the only copy
+        // of the plugin's file, although the Raft entry might still commit.
         let (admin, entry) = (self.clone(), sign(entry)?);
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;

@@ -18,8 +18,7 @@ pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
 
 impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
 
-/// Splits an admin request into a signing closure and the request's message. The closure takes a Raft log entry that
-/// the request proposes, and records the caller as its author.
+/// Returns a closure that marks Raft log entries with the caller as their author, and the request's message.
 pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
@@ -49,8 +48,7 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
 }
 
-/// Removes the example conflicts from the test reports of candidate resolvers, because the examples contain keys and
-/// values. The examples stay only for keyspaces that the caller may read.
+/// Hides the example conflicts of keyspaces that the caller may not read, because they contain keys and values.
 pub(super) fn hide_samples<'a>(caller: &Caller, plugins: impl IntoIterator<Item = &'a mut Plugin>) {
     let state = caller.state();
     let permit = caller.permit(&state);

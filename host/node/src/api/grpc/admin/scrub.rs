@@ -8,8 +8,7 @@ use mks_logic::node::{DiskFault, ScrubStats};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
 use tonic::Status;
 
-/// Streams the progress of a requested scrub, until no partition remains to be checked. `before` holds the counters at
-/// the start of the scrub, which are subtracted from the current counters.
+/// Streams the progress of a scrub until it ends. The counts are relative to `before`, taken when the scrub began.
 pub(super) fn progress(handle: Handle, before: ScrubStats) -> BoxStream<'static, Result<ScrubProgress, Status>> {
     let next = |state: Option<(Handle, ScrubStats)>| async move {
         let (handle, before) = state?;
