@@ -1,12 +1,10 @@
-//! A bump allocator for plugins, which allocates sequentially and frees all memory at once.
+//! A bump allocator for plugins. It frees all memory at once when no allocation is live, normally at the end of a call.
 //!
-//! A plugin call allocates little besides its arguments and result, and drops everything when it ends. The arena counts
-//! live allocations and resets when the count reaches zero. A new plugin instance does not grow its memory until it has
-//! used [`FRONT_BYTES`]. This makes short calls two to three times as fast as with Rust's default allocator, which
-//! grows the memory first.
+//! The first [`FRONT_BYTES`] come from a static buffer, without growing the memory. That makes short calls two to three
+//! times as fast as with Rust's default allocator.
 //!
-//! An allocation that outlives a call, such as a `static` cache, prevents the reset. A plugin with such state must be
-//! exported without this allocator.
+//! Do not use it in a plugin that keeps allocations between calls, such as a `static` cache. Its memory would never be
+//! freed.
 
 use core::alloc::Layout;
 

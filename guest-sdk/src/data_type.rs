@@ -58,9 +58,8 @@ use core::marker::PhantomData;
 pub struct Context {
     /// The id of the node that applies the client's operation to the CRDT.
     pub node: u64,
-    /// An opaque id that, together with `node` and `counter`, identifies one CRDT operation. The id changes for all
-    /// keys when the node starts, and after it has lost or dropped records. It also changes for one key when that key's
-    /// state is reset to empty.
+    /// An opaque id that, together with `node` and `counter`, identifies one CRDT operation. It changes when the node
+    /// restarts, when it loses or drops records, and when the key's state is reset to empty.
     pub incarnation: u64,
     /// A sequence number that rises with each update that this node runs in its current incarnation. Successive updates
     /// of one key may skip numbers.

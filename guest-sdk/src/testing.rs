@@ -252,9 +252,8 @@ impl<R: ValueResolver> Resolver for MetadataPass<R> {
     const VERSION: &'static str = R::VERSION;
 
     fn settle(conflict: resolver::Conflict<'_>) -> Verdict {
-        // A resolver is first called with the versions' metadata only. If that is not enough to decide, return a
-        // version index past the end of the conflict. The caller takes that as a request for a second call with the
-        // values.
+        // If the metadata is not enough to decide, return an out-of-range index. It tells the caller to call again with
+        // the values.
         R::by_metadata(conflict).unwrap_or(Verdict::Keep(conflict.len()))
     }
 }

@@ -114,8 +114,8 @@ pub struct Row<'a> {
 pub enum Unreadable {
     /// The stored bytes are corrupt, or were encoded for a different table or key.
     Damaged,
-    /// The value was stored with another encryption key, or in another format than the one that the plugin declared at
-    /// startup ([`Started::form`]). The node handles the value like a corrupt one, but counts these errors separately.
+    /// The value was stored with another encryption key or in another format ([`Started::form`]). The node treats it as
+    /// corrupt, but counts it separately.
     Foreign,
 }
 
@@ -207,9 +207,7 @@ impl<A: ValueAdapter> Opened<A> {
 #[derive(Debug)]
 pub struct Exported<A>(PhantomData<A>);
 
-/// Placeholder tuning settings for the storage engine. Plugins that transform values share an interface with plugins
-/// that tune the engine, so they must return such settings too. The node ignores them, and uses those of the next
-/// storage plugin in its configuration.
+/// Placeholder engine settings. The plugin interface requires them, but the node ignores those of a value adapter.
 const NO_TUNING: Tuning = Tuning {
     cache_bytes: 0,
     memtable_bytes: 0,

@@ -191,10 +191,9 @@ pub trait ValueResolver {
 
     /// Resolves a conflict of two or more versions. If this function panics, the node keeps all versions.
     ///
-    /// The versions may include tombstones, whose value is empty. With [`Moment::AtWrite`], the resolver must rank
-    /// tombstones against values consistently. Each simple rule has a cost. If tombstones always win, a delete also
-    /// removes conflicting writes that were made after it. If tombstones always lose, a delete has no effect on the
-    /// values that conflict with it.
+    /// The versions may include tombstones, whose value is empty. With [`Moment::AtWrite`], rank them against values
+    /// consistently. If tombstones always win, a delete also removes concurrent writes with later timestamps. If they
+    /// always lose, any concurrent write undoes a delete.
     fn by_value(siblings: &Siblings<'_>) -> Outcome;
 
     /// Generates a typical value for property-based tests, for example with [`crate::Random`]. The same seed must give

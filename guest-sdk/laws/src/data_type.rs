@@ -78,8 +78,8 @@ pub trait DataType {
         Ok(None)
     }
 
-    /// Summarises the CRDT state `theirs`, and uses that summary to compute the part of `ours` that `theirs` lacks.
-    /// Returns `None` if the data type does not support summaries.
+    /// Returns the part of the CRDT state `ours` that `theirs` lacks, going by a summary of `theirs`. Returns `None` if
+    /// the data type does not support summaries.
     ///
     /// # Errors
     /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the states.
@@ -157,8 +157,8 @@ impl<D: DataType> Checker<'_, D> {
         ensure(fresh == warm, Law::Memory, || format!("query: fresh {fresh:?}, warm {warm:?}"))
     }
 
-    /// Passes corrupted states to the plugin, which must not crash. A corrupted state may happen to pass `validate`. In
-    /// that case, `merge` of that state alone must return it unchanged.
+    /// Checks that corrupted states do not crash the plugin. If one passes `validate`, merging it alone must return it
+    /// unchanged.
     fn check_corrupt_states(&self, state: &[u8]) -> Result<(), Violation> {
         let mut random = Random::new(state.len() as u64);
         let mut flipped = state.to_vec();
@@ -258,8 +258,8 @@ struct Replicas<'a, D> {
 }
 
 impl<D: DataType> Replicas<'_, D> {
-    /// Merges a CRDT delta into the delta-only state of every simulated replica. The test keeps that extra state to
-    /// check that deltas alone give the same result as merging full states.
+    /// Delivers a CRDT delta to every simulated replica. Each collects deltas in a separate state, to check that deltas
+    /// alone give the same result as merging full states.
     fn broadcast(&mut self, delta: &[u8]) -> Result<(), Violation> {
         for held in self.deltas.iter_mut().rev() {
             *held = Some(match held {

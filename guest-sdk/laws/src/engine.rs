@@ -214,8 +214,8 @@ struct Harness<'a, E> {
     disk: Disk,
     /// `None` only while the engine is being reopened.
     engine: Option<E>,
-    /// The contents that the store may have after a crash. The first element is the contents at the last sync. Each
-    /// later write batch adds one element.
+    /// The states that a crash may leave the store in: the state at the last sync, then the state after each later
+    /// batch.
     states: Vec<Contents>,
     views: Vec<(u32, Contents)>,
 }

@@ -191,10 +191,8 @@ impl fmt::Display for Law {
 }
 
 impl Broken {
-    /// Runs a property check. If it fails, sets the counterexample's random seed and number of test cases so that a
-    /// rerun with them fails again.
-    ///
-    /// The function `check` must create new plugin instances on each call.
+    /// Runs `check`, and on failure records the seed and number of cases that reproduce it. `check` must create new
+    /// plugin instances on each call.
     ///
     /// # Errors
     /// The counterexample that `check` found.

@@ -57,9 +57,8 @@ pub enum Answer {
     AskByValue,
 }
 
-/// Builds the version that a node stores after a resolver has merged the conflicting `versions` into `value`. Its
-/// timestamp is the latest timestamp in `versions`. Its id (dot) is derived from a hash of `value`. If one of
-/// `versions` already has that value and timestamp, returns that version instead.
+/// Builds the version that stores `value`, the result of merging `versions`. It gets their latest timestamp, and a dot
+/// derived from a hash of `value`. An existing version with that value and timestamp is reused.
 pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     let written = versions.iter().map(|version| version.written).max().unwrap_or(0);
     let is_it = |version: &&Version| !version.tombstone && version.value == value && version.written == written;
@@ -71,9 +70,8 @@ pub(crate) fn merged(versions: &[Version], value: &[u8]) -> Version {
     })
 }
 
-/// What one replica stores for one key. `versions` is keyed by the ids (dots) of the writes that a version stands for:
-/// one for a plain write, several for a merged value. `seen` is the causal context: every dot that the replica has
-/// received.
+/// What one replica stores for one key. A version is indexed by the dots of its writes: one dot, or several for a
+/// merged value. `seen` holds every dot received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Record {
     versions: BTreeMap<BTreeSet<Dot>, BTreeMap<Vec<u8>, Version>>,
@@ -97,8 +95,8 @@ impl Record {
         rows
     }
 
-    /// Merges another replica's record into this record. Drops a version if either replica has seen it (by its causal
-    /// context) but no longer stores it, because that replica has superseded the version.
+    /// Merges another replica's record into this one. A version that either replica has seen but no longer stores was
+    /// superseded, and is dropped.
     pub(crate) fn join(&mut self, theirs: &Self) {
         let keeps =
             |dots: &BTreeSet<Dot>, other: &Self| other.versions.contains_key(dots) || !dots.is_subset(&other.seen);
@@ -111,8 +109,8 @@ impl Record {
         self.seen.extend(&theirs.seen);
     }
 
-    /// Updates this record's versions as a conflict resolver has decided in `answer`. `conflict` is the list of
-    /// versions that the resolver was given. That list must contain all versions of this record.
+    /// Applies a resolver's `answer` to this record. `conflict` is the resolver's input, and must hold all of the
+    /// record's versions.
     pub(crate) fn apply(&mut self, conflict: &[Version], answer: &Answer) {
         let rows = self.rows();
         debug_assert_eq!(rows.len(), conflict.len());

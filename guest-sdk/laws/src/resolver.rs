@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
 const MERGED_SLACK_BYTES: usize = 64 << 10;
-/// Number of unrelated conflicts that the property tests generate for each test case. A resolver gets them in one
-/// batched call, followed by the test case's own conflict. They must not affect the result for that last conflict.
+/// Number of unrelated conflicts that are batched ahead of the conflict under test, to check that they do not affect
+/// its result.
 const OTHER_CONFLICTS: u64 = 8;
 /// A node's default limit on the size of a value, in bytes.
 const SIZE_MAX: u32 = 4 << 20;
@@ -36,8 +36,8 @@ pub trait Resolver {
     /// Returns true if the resolver reads values. If not, the checker may simulate a large value by its size alone.
     fn sees_values(&self) -> bool;
 
-    /// Returns true if the resolver runs on reads. Replicas then store all siblings, and never the resolver's result.
-    /// That result cannot make replicas diverge, so the property tests do not check that replicas converge.
+    /// Returns true if the resolver runs on reads. Its results are then never stored, so the property tests skip the
+    /// check that replicas converge.
     fn settles_at_read(&self) -> bool;
 
     /// Generates a realistic stored value for this resolver to work on in the property tests. If this returns `None`,
@@ -62,8 +62,8 @@ pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Pas
         let seed = first.wrapping_add(cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
-        // A resolver's result must not depend on the other conflicts in the same call. To test that, take unrelated
-        // conflicts from the next few seeds. This test case's seed is then enough to reproduce the whole case.
+        // Take the unrelated conflicts that fill the batch from the next few seeds, so that one seed reproduces the
+        // whole test case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
         if let Err(violation) = checker.run(&history, &others) {
             return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
@@ -308,8 +308,7 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     }
     let bytes = u32::try_from(version.value.len()).unwrap_or(u32::MAX);
     if version.size > bytes {
-        // This test record fakes a large value: its `size` field exceeds the value's real length. To minimise the
-        // counterexample, reduce `size` instead of the value.
+        // This version only pretends to have a large value, so shrink its `size` field instead of the value.
         let sizes = [bytes, version.size / 2, version.size - version.size / 8].map(|size| size.max(bytes));
         let smaller = sizes.into_iter().filter(|size| *size < version.size);
         return simpler.into_iter().chain(smaller.map(|size| Version { size, ..version.clone() })).collect();

@@ -50,8 +50,8 @@ pub struct Access {
 /// The account of a person or a program.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
-    /// A number that changes whenever the user's existing logins must become invalid. A login works only while this
-    /// number is unchanged. Each new value, including the first, is taken from the counter [`Access::revision`].
+    /// Changing this number invalidates the user's existing logins. Its values always come from the counter
+    /// [`Access::revision`].
     pub version: u64,
     /// The password hash as a PHC string.
     pub password: Option<String>,
@@ -160,8 +160,8 @@ impl Rights<'_> {
     pub fn grants(&self) -> BTreeSet<Grant> {
         let roles = self.user.map(|user| &user.roles).into_iter().chain(self.token_roles).flatten();
         let named = roles.flat_map(|role| self.access.grants(role)).cloned();
-        // `allows` expects a keyspace name, but passing a pattern works too. For example, a grant on `shop-*` matches
-        // the text `shop-eu-*`, and indeed covers every keyspace that matches `shop-eu-*`.
+        // `allows` also works on a pattern instead of a keyspace name. For example, a grant on `shop-*` covers
+        // `shop-eu-*`.
         named.chain(Right::ALL.map(Grant::everywhere)).filter(|g| self.allows(g.right, &g.pattern)).collect()
     }
 }

@@ -12,23 +12,22 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Detects that a node has started from an outdated copy of its data directory, such as a backup. Such a copy would
-/// bring back overwritten or deleted values.
+/// Detects a start from an outdated data directory, such as a backup, which would bring back overwritten or deleted
+/// values.
 ///
-/// At each start, a node draws a random *boot id* and stores it in its data directory. The cluster records that id when
-/// it lets the node join or rejoin. At the next start, the cluster refuses the node if the directory lacks the recorded
-/// id. It also refuses a directory that is older than the node's last progress report to tombstone GC.
+/// At each start, a node stores a random *boot id* in the directory. The cluster records the id when it accepts the
+/// node, and expects to find it there at the next start. The directory must also be no older than the node's last
+/// report to tombstone GC.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BootIds {
     /// The random id (boot id) of the last start at which this node joined or rejoined the cluster, according to the
     /// data directory.
     pub admitted: Option<u128>,
-    /// The cluster epoch stored in the data directory when the node last stopped. Runs in which the node failed to join
-    /// or rejoin the cluster don't count. An outdated copy of the directory has a lower epoch.
+    /// The cluster epoch that the data directory recorded in the last run in which the node joined or rejoined. An
+    /// outdated copy of the directory has a lower epoch.
     pub epoch: Epoch,
-    /// One random id (boot id) for each start of the node since the last join or rejoin that its data directory
-    /// records. The current start is included. If the cluster last accepted one of these starts, the directory is up to
-    /// date. An empty list turns off the check for an outdated directory.
+    /// The random ids of the node's starts since its last recorded join or rejoin, including the current start. An
+    /// empty list turns off the check for an outdated data directory.
     pub since: Vec<u128>,
 }
 

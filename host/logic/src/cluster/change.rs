@@ -75,13 +75,11 @@ pub struct Change {
     pub waits: BTreeMap<PartitionId, Vec<NodeId>>,
     /// Total number of partitions to transfer, counted at the start of the ring or replication change.
     pub moving: u32,
-    /// The epoch in which the data transfer ended, and reads finished switching to the new owners. `None` until then.
-    /// From that epoch on, owners refuse reads from coordinators with an older epoch, which might still route to the
-    /// old owners.
+    /// The epoch in which the data transfer ended, or `None` until then. Owners refuse reads from coordinators with an
+    /// older epoch, which might still route to the old owners.
     pub closing: Option<Epoch>,
-    /// The members that have stopped serving reads of the partitions that they hand over in this ring or replication
-    /// change. A member is added when it confirms that reads have switched to the new owners. Members that were already
-    /// declared dead when the handover began are in the set from the start.
+    /// The members that have confirmed that they no longer serve reads of the partitions they hand over. Also includes
+    /// those that were already declared dead when the handover began.
     pub seen: BTreeSet<NodeId>,
 }
 
@@ -143,18 +141,16 @@ impl State {
         all
     }
 
-    /// Returns true if `node` is among the first `n` owners of `partition`, in the current or the next ring. To check
-    /// one keyspace, get `n` from [`Self::copies_max`]. It gives the keyspace's N, or the larger of the old and new N
-    /// while N is changing.
+    /// Returns true if `node` is among the first `n` owners of `partition`, in the current or the next ring. For a
+    /// keyspace, get `n` from [`Self::copies_max`].
     #[must_use]
     pub fn holds(&self, node: NodeId, partition: PartitionId, n: u8) -> bool {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, n));
         self.owners(partition, n).contains(&node) || next.contains(&node)
     }
 
-    /// The rank of `node` among the owners of `partition`, counted from 1. A keyspace stores the partition on `node` if
-    /// its N is at least this rank. Takes the lower rank from the current and the next ring. `None` if the node is an
-    /// owner in neither.
+    /// The smallest N for which `node` owns `partition`, in the current or the next ring. For example, 3 if it is third
+    /// in the list of owners. `None` if it is an owner in neither ring.
     #[must_use]
     pub fn copies_at(&self, node: NodeId, partition: PartitionId) -> Option<u8> {
         let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, RING_WIDTH_MAX));
@@ -168,11 +164,10 @@ impl State {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
-    /// Returns the length of each partition's preference list in the next ring. A keyspace uses the first N nodes of
-    /// that list. The length stays as it is, unless an operator has requested a larger N for a keyspace. It never
-    /// exceeds the number of members that are up.
+    /// Returns the number of owners per partition in the next ring, at most the number of members that are up.
     ///
-    /// Adding members does not lengthen the lists, because that would move data even in keyspaces with a small N.
+    /// It grows only if an operator requests a larger N. Growing it for new members would move data even in keyspaces
+    /// with a small N.
     fn next_width(&self) -> u8 {
         let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
@@ -459,9 +454,8 @@ impl State {
             let member_state = |node: &NodeId| self.members.get(node).map(|member| member.state);
             let up = |node: &NodeId| member_state(node) == Some(MemberState::Up);
             if !change.copies.is_empty() {
-                // A keyspace's N, R or W is changing, and the ring stays the same. Stop waiting for dead nodes, because
-                // they will never fetch their new partitions. Keep waiting for leaving nodes, because they will still
-                // own their new partitions when the new N, R and W take effect.
+                // In a change of N, R or W, stop waiting for dead nodes: they will never fetch their new partitions.
+                // Keep waiting for leaving nodes: the ring stays the same, so they remain owners.
                 change.waits.values_mut().for_each(|gainers| {
                     gainers.retain(|node| {
                         member_state(node).is_some_and(|member_state| member_state != MemberState::Dead)
@@ -488,9 +482,9 @@ impl State {
         }
     }
 
-    /// Returns true if the ring change or replication change in progress can end safely. An old owner keeps serving
-    /// reads until it learns that reads have switched to the new owners. Ending is safe when the uninformed old owners
-    /// can no longer form a read quorum: each partition has fewer than R of them (`docs/design/membership.md`).
+    /// Returns true if the running ring or replication change can end safely. Old owners serve reads until they learn
+    /// of the switch to the new owners. So each partition must have fewer than R such owners left
+    /// (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
         let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
@@ -501,10 +495,9 @@ impl State {
             quorums.iter().all(|&(now, then)| {
                 let old = ring.owners(partition, now.n);
                 let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
-                // Wait for old owners to confirm that reads have switched to the new owners, because until then they
-                // may serve stale reads. An owner that the operator has declared dead counts too, since it might still
-                // be running. But if only such owners are left, waiting would never end. Then assume that they really
-                // are dead.
+                // Old owners may serve stale reads until they confirm the switch to the new owners, so wait for them.
+                // Even an owner that was declared dead might still be running. But if only dead owners are left, stop
+                // waiting, or the change would never end.
                 (now == then && same(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))

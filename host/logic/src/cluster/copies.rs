@@ -138,11 +138,9 @@ impl State {
         }
     }
 
-    /// Lets the operator undo an increase of a keyspace's R or W that is still in progress. Cancels the increase if the
-    /// new request, `wanted`, asks for the original R and W or lower ones.
+    /// Cancels an unfinished increase of a keyspace's R or W, if `wanted` asks for the original quorums or lower ones.
     ///
-    /// Cancelling is safe even while members are down, because every read and write so far has met the original
-    /// quorums.
+    /// This is safe even while members are down, because every read and write so far has met the original quorums.
     fn cancel_larger_quorums(&mut self, id: KeyspaceId, wanted: Copies) {
         let grows = |(now, next): &(Copies, Copies)| now != next && next.may_become(*now) && now.may_become(wanted);
         if self.copies(id).is_some_and(|copies| grows(&copies)) {
@@ -176,9 +174,8 @@ impl State {
         Ok(())
     }
 
-    /// The queued changes of N, R and W that can begin now, by keyspace. A change can begin only if the ring has at
-    /// least N owners per partition. The result is empty while another change is running, or while a ring change is
-    /// pending.
+    /// The queued changes of N, R and W that can begin now, because the ring has enough owners per partition. Empty
+    /// while another change is running or a ring change is pending.
     fn due_copies(&self) -> BTreeMap<KeyspaceId, Copies> {
         let Some(ring) = self.ring.as_ref().filter(|_| self.change.is_none() && !self.has_pending_requests()) else {
             return BTreeMap::new();
@@ -217,8 +214,8 @@ impl State {
         // Advance by two, because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
         let (id, began) = (self.changes, self.epoch);
-        // Members that are already declared dead need not confirm the new N, R and W. Raft entries apply in order, so
-        // any node that knows the new settings also knows that those members are dead, and ignores them.
+        // Members that are already declared dead need not confirm the change. Any node that has applied this log entry
+        // knows that they are dead, and ignores them.
         let seen = self.dead().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);

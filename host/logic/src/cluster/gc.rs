@@ -17,9 +17,8 @@ use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Number of progress reports that tombstone GC keeps per member. A report says "my writes up to this epoch have
-/// finished". GC works on the epoch of the slowest member, and needs the other members' reports for that epoch. So the
-/// latest report alone is not enough.
+/// Number of progress reports that tombstone GC keeps per member. GC works on the slowest member's epoch, so it needs
+/// older reports from the faster members.
 const DRAINED_KEPT: usize = 4;
 /// Number of recent epochs for which tombstone GC accepts an owner's report that it is in sync with the other owners.
 /// Reports may arrive late, so accepting only the latest epoch is not enough.
@@ -27,8 +26,7 @@ const CLOSINGS_KEPT: usize = 16;
 /// Maximum number of partitions that an owner can report as in sync for tombstone GC, in one log entry.
 pub const CONFIRM_MAX: usize = 4_096;
 
-/// A limit up to which GC may collect tombstones. It consists of an epoch and a timestamp. All writes made after that
-/// epoch have timestamps above that timestamp.
+/// The epoch and timestamp up to which GC may purge tombstones. Writes from later epochs always have higher timestamps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct Watermark {
     /// The last epoch whose tombstones this GC watermark covers.
@@ -38,9 +36,8 @@ pub struct Watermark {
 }
 
 impl Watermark {
-    /// Returns true if a tombstone is old enough for GC: neither its `epoch` (the cluster configuration version at its
-    /// write) nor its timestamp `written` exceeds this watermark's. The same then holds for every version that the
-    /// tombstone deletes.
+    /// Returns true if a tombstone is old enough for GC: both its epoch and its timestamp are at or below this
+    /// watermark. The versions that it deletes are then old enough too.
     #[must_use]
     pub fn covers(self, epoch: Epoch, written: Hlc) -> bool {
         epoch <= self.epoch && written <= self.clock
@@ -50,12 +47,12 @@ impl Watermark {
 /// The progress of tombstone GC in the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GcState {
-    /// Each member's latest progress reports to tombstone GC, oldest first. A report names an epoch (a version of the
-    /// cluster configuration). The member has finished all writes and hints that began in that epoch or earlier.
+    /// Each member's latest reports to tombstone GC, oldest first. A report says "I have finished all writes and hints
+    /// up to this epoch".
     drained: BTreeMap<NodeId, Vec<Watermark>>,
     closed: Watermark,
-    /// Maps an epoch (a version of the cluster configuration) to a timestamp. When GC collects a partition's tombstones
-    /// up to that epoch, it collects none with a higher timestamp. An entry is removed when no partition can need it.
+    /// The timestamp of each epoch's GC watermark. GC keeps tombstones with a higher timestamp. An entry is removed
+    /// when no partition can need it.
     clocks: BTreeMap<Epoch, Hlc>,
     /// The epoch of each partition's GC watermark. A partition without an entry has no watermark yet.
     watermarks: BTreeMap<PartitionId, Epoch>,
@@ -83,11 +80,8 @@ pub enum Awaited {
 }
 
 impl State {
-    /// Returns the furthest point that tombstone GC may reach in any partition, as an epoch and a timestamp.
-    ///
-    /// Each write carries the epoch (version of the cluster configuration) in which it began. No member has a write or
-    /// hint pending from the returned epoch or earlier, and owners refuse delayed copies of such writes. Writes from
-    /// later epochs have higher timestamps than the returned one.
+    /// Returns the upper limit for the GC watermarks of all partitions. All writes and hints up to its epoch have
+    /// finished, and owners refuse delayed copies of them. Writes from later epochs have higher timestamps.
     #[must_use]
     pub fn closed(&self) -> Watermark {
         self.gc.closed
@@ -106,16 +100,15 @@ impl State {
         self.gc.drained.get(&node).and_then(|reports| reports.last()).copied().unwrap_or_default()
     }
 
-    /// Returns the latest epoch (version of the cluster configuration) for which `node` has reported the partition as
-    /// in sync. The node has every write to the partition that the other owners accepted in that epoch or earlier.
+    /// Returns the epoch up to which `node` has reported being in sync with the partition's other owners.
     #[must_use]
     pub fn confirmed(&self, partition: PartitionId, node: NodeId) -> Epoch {
         let ahead = self.gc.confirmed.get(&partition).and_then(|owners| owners.get(&node)).copied();
         ahead.unwrap_or_else(|| self.watermark(partition).epoch)
     }
 
-    /// Returns true if tombstone GC accepts a report that a partition's owners have the same writes from `epoch` and
-    /// earlier. GC accepts such reports only for epochs whose writes have finished, and forgets old epochs over time.
+    /// Returns true if all writes of `epoch` have finished, and tombstone GC still tracks that epoch. Owners can report
+    /// being in sync only up to such an epoch.
     #[must_use]
     pub fn knows_closing(&self, epoch: Epoch) -> bool {
         self.gc.clocks.contains_key(&epoch)
@@ -146,9 +139,8 @@ impl State {
         self.owners(partition, self.widest())
     }
 
-    /// Whether a running ring or replication change affects the partition. A change of any keyspace's N, R or W affects
-    /// all partitions. A ring change affects the partitions whose list of owners changes, even if only in order. The
-    /// order matters because a keyspace uses the first N owners, and a keyspace created later may have any N.
+    /// Whether a running ring or replication change affects the partition. A change of N, R or W affects all
+    /// partitions. In a ring change, even reordering the owners counts, because a keyspace uses only the first N.
     #[must_use]
     pub fn is_moving(&self, partition: PartitionId) -> bool {
         let moves = |change: &Change| {
@@ -177,8 +169,8 @@ impl State {
         Awaited::Drained(self.undrained().collect())
     }
 
-    /// Returns the living members that hold up tombstone GC. GC has reached some epoch, and these members have not yet
-    /// reported that they have finished the writes and hints of any later epoch.
+    /// Returns the living members that block tombstone GC, because they have not reported finishing the writes and
+    /// hints of GC's next epoch.
     pub fn undrained(&self) -> impl Iterator<Item = NodeId> + '_ {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
@@ -187,8 +179,8 @@ impl State {
     pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
-        // Refuse a GC progress report that `node` sent before it restarted. Such a report contains a lower bound for
-        // the timestamps of the sender's future writes. After a restart, that bound may not hold.
+        // Refuse a report that `node` sent before it restarted. The report promises a minimum timestamp for future
+        // writes, and a restart may break that promise.
         if member.state == MemberState::Dead || member.incarnation != incarnation {
             return Err(Refusal::Order(format!("{node} has restarted since it reported this, or is dead")));
         }
@@ -300,9 +292,10 @@ impl State {
         }
     }
 
-    /// Finds the latest epoch up to which all living members have finished their writes and hints. From then on, owners
-    /// refuse delayed writes from that epoch or earlier. Otherwise such a write could bring back a value after GC has
-    /// removed its tombstone. Runs after every log entry.
+    /// Closes the latest epoch whose writes and hints all living members have finished. Runs after every log entry.
+    ///
+    /// A delayed write could bring back a value whose tombstone GC has removed. So owners refuse writes from closed
+    /// epochs.
     pub(super) fn close(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
@@ -312,9 +305,8 @@ impl State {
         let living = || self.members.keys().filter(|node| self.has_living(**node));
         let last = |node: &NodeId| reports(node).last().map_or(Epoch(0), |report| report.epoch);
         let Some(epoch) = living().map(last).min().filter(|epoch| *epoch > self.gc.closed.epoch) else { return };
-        // Find a lower bound for the timestamps of all writes in epochs later than `epoch`. When a member reports that
-        // it has finished an epoch's writes, it includes such a bound for its own later writes. Take the minimum over
-        // the members. Ignore reports about later epochs, because their bounds may be too high.
+        // Each member reports a lower bound for the timestamps of its writes after `epoch`. Take the lowest. Skip
+        // reports about later epochs, because their bounds may be too high.
         let belongs = |report: &&Watermark| report.epoch <= epoch;
         let clock = |node: &NodeId| reports(node).iter().filter(belongs).map(|report| report.clock).max();
         let clock = living().map(|node| clock(node).unwrap_or_default()).min().unwrap_or_default();

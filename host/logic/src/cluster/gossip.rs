@@ -31,11 +31,10 @@ mod tests;
 /// Maximum size of a datagram before it is signed, in bytes. With the signature it still fits one Ethernet frame.
 pub const DATAGRAM_BYTES_MAX: usize = 1_300;
 
-/// When a direct SWIM probe times out, a node asks other members to probe the target. It asks as many members as the
-/// gossip fanout, plus this number.
+/// An indirect SWIM probe uses this many members more than the gossip fanout.
 ///
-/// The extra members cost nothing while direct probes succeed. Under packet loss, each extra member makes false
-/// suspicions five times rarer. That matters in large clusters, because every suspicion is gossiped to all members.
+/// Under packet loss, each extra member makes false suspicions five times rarer. That matters in large clusters, where
+/// every suspicion is gossiped to all members.
 const EXTRA_PROBERS: usize = 2;
 
 /// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
@@ -174,8 +173,7 @@ pub struct Membership {
     alive: BTreeSet<NodeId>,
     /// The members that seemed alive at the last call of [`Membership::take_changes`].
     reported: BTreeSet<NodeId>,
-    /// The last member that this node tried to reach while that member seemed dead. Such members are tried in
-    /// round-robin order, and this is the cursor.
+    /// The round-robin cursor for contacting members that seem dead: the last one that this node tried.
     announced: NodeId,
     announce_us: u64,
     /// If a timer fires more than this many microseconds late, the failure detector assumes that this process was
@@ -379,9 +377,8 @@ impl Membership {
         Ok(datagram)
     }
 
-    /// Returns the highest `renewal` that `datagram` mentions for this node. `renewal` counts how often the node has
-    /// rejoined gossip after being wrongly declared down. The count starts over at each restart, so values from before
-    /// the last restart are ignored.
+    /// Returns how often this node has rejoined gossip after being wrongly declared down, according to the highest
+    /// count in `datagram`. Ignores counts from before the node's last restart.
     fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
@@ -392,9 +389,8 @@ impl Membership {
             .unwrap_or(0)
     }
 
-    /// Raises this node's rejoin counter, a part of its SWIM identity, above `renewal`. Gossip wrongly claims that the
-    /// counter is `renewal`. Other members believe the highest value that they have heard, so they would ignore this
-    /// node until its counter is higher.
+    /// Raises this node's rejoin count above `renewal`, a count that gossip wrongly reports for it. Otherwise the other
+    /// members would ignore this node's messages as outdated.
     fn renew_above(&mut self, now: MonoUs, renewal: u32, out: &mut Datagrams) {
         let heard = Identity { renewal, ..*self.swim.identity() };
         if let Some(next) = foca::Identity::renew(&heard) {
@@ -418,9 +414,8 @@ impl Membership {
         self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
     }
 
-    /// Returns the SWIM identity to use when sending to a member. Prefers the identity last seen in gossip, and
-    /// otherwise assumes that the member has never rejoined. A wrong guess is harmless, because the member can correct
-    /// it when the message arrives.
+    /// Returns the SWIM identity to address a member by: the one last seen in gossip, or else one with a rejoin count
+    /// of zero. A wrong guess is harmless, because the member can correct it.
     fn identity_of(&self, node: NodeId, incarnation: Incarnation) -> Identity {
         let known = self.swim.iter_membership_state().map(foca::Member::id).find(|id| id.node == node);
         known.filter(|id| id.incarnation == incarnation).copied().unwrap_or(Identity::new(node, incarnation))
@@ -471,9 +466,8 @@ impl Membership {
     }
 }
 
-/// Returns true if a SWIM identity names a member with its current incarnation, and has a plausible `renewal` counter
-/// (at most [`RENEWALS_MAX`]). The incarnation rises when the node restarts. `renewal` rises when the running node
-/// rejoins gossip after being wrongly declared down.
+/// Returns true if a SWIM identity belongs to a member's latest start, and its count of gossip rejoins is plausible (at
+/// most [`RENEWALS_MAX`]).
 fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
     id.renewal <= RENEWALS_MAX && roster.get(&id.node) == Some(&id.incarnation)
 }

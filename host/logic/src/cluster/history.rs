@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of events in the history that `mks epoch` shows. The oldest event is evicted first.
 pub const HISTORY_MAX: usize = 256;
 
-/// The description that `mks epoch` shows when a timer has advanced the epoch, which lets tombstone GC make progress.
-/// This text must never change, because [`State::periods_since`] searches stored events for it.
+/// The history text for an epoch change made by the timer. Never change it: [`State::periods_since`] searches stored
+/// events for this text.
 const PERIODIC: &str = "periodic change of the epoch";
 
 /// One configuration change in the cluster's history.
@@ -123,10 +123,8 @@ impl core::fmt::Display for ChangeRequest {
 }
 
 impl State {
-    /// Estimates the age of `epoch`, in ticks of the timer that periodically advances the cluster's epoch.
-    ///
-    /// The ticks are counted in `self.history`, which keeps only the latest configuration changes. Each epoch too old
-    /// to be listed there counts as one tick.
+    /// Estimates how often the timer has advanced the cluster's epoch since `epoch`. For epochs too old to be in the
+    /// history, assumes that the timer caused every advance.
     #[must_use]
     pub fn periods_since(&self, epoch: Epoch) -> u64 {
         let after = |event: &Event| event.epoch.0.saturating_sub(epoch.0);
@@ -139,9 +137,8 @@ impl State {
     /// the node that proposed the log entry. `None` if unknown.
     #[must_use]
     pub fn left_by_ms(&self, node: NodeId) -> Option<u64> {
-        // Find the event that records the node's departure. `removed` stores the epoch just before the departure, so
-        // add one. A dead node's removal does not itself advance the epoch, so for such a node this may find the
-        // following event. That event's time is still an upper bound for the departure time.
+        // `removed` stores the epoch just before the node's departure. So the last event of the next epoch gives an
+        // upper bound for the departure time.
         let until = Epoch(self.removed.get(&node)?.epoch.0 + 1);
         let after = self.history.partition_point(|event| event.epoch <= until);
         // The node's departure may have been evicted from the history. Then use the time of the oldest event, which is
@@ -185,8 +182,7 @@ impl State {
 }
 
 impl State {
-    /// Adds the description of a plugin-related Raft entry to the list of recent configuration changes. Then checks all
-    /// installed plugins: each one that every living member has now fetched becomes usable by keyspaces.
+    /// Adds a plugin event to the history. Also marks each plugin that all living members now have as usable.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {
             push_event(&mut self.history, self.epoch, signed, what);

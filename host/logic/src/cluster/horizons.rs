@@ -18,9 +18,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use serde::{Deserialize, Serialize};
 
-/// Two cutoffs for GC: a wall clock time for deleting expired values, and an epoch for deleting tombstones in keyspaces
-/// with causal versioning. GC computes one such pair per epoch (version of the cluster configuration). A partition uses
-/// the pair once its owners are in sync up to that epoch.
+/// The cutoffs up to which GC may purge expired values and the tombstones of causal keyspaces. Each epoch has its own
+/// cutoffs, which apply to a partition once its owners are in sync up to that epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizon {
     /// GC may treat a value as expired if its expiry time is at or before this Unix time, in milliseconds. It is the
@@ -29,32 +28,26 @@ pub struct Horizon {
     /// This time may go backwards from one epoch to the next. That way, values stop expiring early once clocks that ran
     /// far ahead are corrected.
     pub expired_ms: u64,
-    /// In keyspaces with causal versioning, GC may delete tombstones that were written in this epoch (version of the
-    /// cluster configuration) or earlier. All writes that those tombstones supersede have finished, including their
-    /// retries.
+    /// In causal keyspaces, GC may purge tombstones from this epoch or earlier. All writes that they supersede have
+    /// finished, including retries.
     pub causal: Epoch,
 }
 
-/// GC's record of one epoch (version of the cluster configuration) in which all writes have finished. It says when GC
-/// learned that, and holds the resulting cutoffs for deleting expired values and tombstones.
+/// What GC records about an epoch once all its writes have finished.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Closing {
-    /// The epoch that the cluster had reached when GC learned that all writes had finished in the older epoch that this
-    /// record describes.
+    /// The cluster's current epoch when GC added this record.
     during: Epoch,
-    /// How far GC had got when the described epoch ended: all writes from the epoch `previous` and earlier were then
-    /// known to have finished.
+    /// When this record's epoch ended, all writes up to the epoch `previous` were known to have finished.
     previous: Epoch,
     horizon: Horizon,
 }
 
-/// The GC cutoffs of recent epochs. Each epoch has a wall clock time up to which values count as expired, and a cutoff
-/// epoch for tombstones in keyspaces with causal versioning. Also holds each member's last reported wall clock time,
-/// from which GC computes the next expiry cutoff.
+/// The GC cutoffs of recent epochs, and the members' clock readings from which GC computes the next cutoff for expired
+/// values.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Horizons {
-    /// The first epoch ever for which GC computed cutoffs for expired values and causal tombstones (a [`Horizon`]).
-    /// Zero if there is none yet.
+    /// The first epoch for which GC ever computed cutoffs ([`Horizon`]), or zero if there is none yet.
     first: Epoch,
     /// The wall clock that each member last reported, in Unix milliseconds.
     walls: BTreeMap<NodeId, u64>,
@@ -62,19 +55,16 @@ pub struct Horizons {
 }
 
 impl State {
-    /// Returns two cutoffs for GC: a wall clock time for expired values, and an epoch for tombstones in keyspaces with
-    /// causal versioning. They apply to a partition whose owners are in sync up to the epoch `closed`.
+    /// Returns the GC cutoffs for a partition whose owners are in sync up to the epoch `closed`.
     ///
-    /// Returns `None` if GC has no cutoffs for that epoch. GC computes them only from the feature level [`PURGE_LEVEL`]
-    /// on.
+    /// Returns `None` if that epoch has no cutoffs, as is always the case below the feature level [`PURGE_LEVEL`].
     #[must_use]
     pub fn horizon(&self, closed: Epoch) -> Option<Horizon> {
         self.horizons.closings.get(&closed).map(|closing| closing.horizon)
     }
 
-    /// Returns true if GC was already computing cutoffs for expired values and causal tombstones (a [`Horizon`]) when
-    /// it reached the epoch `closed`. The cutoffs may have been discarded since. GC starts computing them once all
-    /// members support that feature ([`PURGE_LEVEL`]).
+    /// Returns true if GC has ever computed cutoffs ([`Horizon`]) for the epoch `closed`, even if it has since
+    /// discarded them.
     #[must_use]
     pub fn had_horizon(&self, closed: Epoch) -> bool {
         self.horizons.first > Epoch(0) && closed >= self.horizons.first
@@ -91,16 +81,14 @@ impl State {
         self.horizons.walls.insert(node, wall_ms);
     }
 
-    /// Computes GC's cutoffs ([`Horizon`]) once all writes of the epoch `closed` have finished: a wall clock time for
-    /// expired values, and an epoch for tombstones in keyspaces with causal versioning.
+    /// Computes the GC cutoffs ([`Horizon`]) for the epoch `closed`, once all its writes have finished.
     ///
-    /// GC must keep such a tombstone until no version that it supersedes can still arrive. So GC waits three times.
-    /// Each wait lasts until all writes of one epoch have finished:
+    /// In a causal keyspace, a retried write can arrive long after the tombstone that supersedes it. So before GC
+    /// purges a tombstone, it waits three times for all writes of an epoch to finish:
     ///
-    /// 1. The tombstone's epoch. After this wait, every write that the tombstone supersedes has begun.
-    /// 2. The epoch in which the first wait ended. After this wait, the superseded writes have finished.
-    /// 3. The epoch in which the second wait ended. The superseded writes may have been retried until then, and a retry
-    ///    creates a version in the epoch in which it runs.
+    /// 1. The tombstone's epoch. Every superseded write has then begun.
+    /// 2. The epoch in which wait 1 ended. Every superseded write has then finished.
+    /// 3. The epoch in which wait 2 ended. This covers the versions that their retries created in later epochs.
     pub(super) fn add_horizon(&mut self, closed: Epoch) {
         if self.level < PURGE_LEVEL {
             return;

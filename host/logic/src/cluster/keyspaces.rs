@@ -1,8 +1,7 @@
 //! Creates, alters and drops keyspaces in the cluster state.
 //!
-//! The id of a dropped keyspace is never reused, so delayed data never reaches another keyspace. A node can also tell
-//! whether an unknown id was dropped, or is too new for this node ([`State::is_dropped`]). The keyspace's name can be
-//! reused once every member has applied the drop.
+//! The id of a dropped keyspace is never reused, so delayed data never reaches another keyspace. Its name can be reused
+//! once every member has applied the drop.
 
 use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, PURGE_LEVEL, Refusal, State};
 use crate::cluster::ring::RING_WIDTH_MAX;

@@ -34,16 +34,14 @@ pub const HELD_NAMES_LEVEL: u32 = 3;
 /// challenge and response.
 pub const ACCESS_LEVEL: u32 = 2;
 
-/// From this feature level on, a starting node may use a network address that is registered to another member. The
-/// leader first checks that the other member no longer answers there. The cluster then forgets all addresses of that
-/// member, until the member rejoins.
+/// From this feature level on, a starting node may take over another member's network address, if that member no longer
+/// answers there.
 pub const ADDRESSES_MOVE_LEVEL: u32 = 1;
 
 /// From this feature level on, keyspaces can be dropped.
 pub const DROP_LEVEL: u32 = 1;
 
-/// The feature level (cluster-wide compatibility version) that enables temporary quarantines. From this level on, a
-/// plugin that fails too often is disabled only for a while the first time.
+/// From this feature level on, a plugin's first quarantine for repeated failures is temporary.
 pub const PAUSE_LEVEL: u32 = 1;
 
 /// From this feature level on, a node may rely on its peers to support paged range reads and scans

@@ -71,11 +71,9 @@ pub const NAME_BYTES_MAX: usize = 64;
 pub const ADDRESS_BYTES_MAX: usize = 261;
 /// Maximum default lifetime (TTL) of a keyspace's writes, in milliseconds: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3_600_000;
-/// Number of old boot ids kept per member. A boot id identifies one start of a node. The old ids let the cluster
-/// recognise a delayed log entry that the node proposed before it restarted.
+/// Number of earlier starts whose ids are kept per member, to recognise delayed log entries from before a restart.
 pub const SUPERSEDED_MAX: usize = 8;
-/// Maximum number of boot ids in a node's request to join or rejoin ([`BootIds::since`]). Each attempt to start the
-/// node adds one id.
+/// Maximum number of boot ids in a join or rejoin request. A node generates one id each time it tries to start.
 pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
@@ -101,8 +99,8 @@ pub struct State {
     /// A counter that rises whenever the ring must be recomputed: after an accepted [`ChangeRequest`], an aborted ring
     /// change, or a request for a larger N than the ring supports.
     pub requested_changes: u64,
-    /// Number of requests for a new ring that the latest computed ring takes into account. If the total number of
-    /// requests ([`Self::requested_changes`]) is higher, a new ring must be computed.
+    /// The value of [`Self::requested_changes`] when the latest ring was computed. If that counter has risen since, a
+    /// new ring is due.
     pub planned_changes: u64,
     pub removed: BTreeMap<NodeId, Removed>,
     /// The latest [`HISTORY_MAX`] configuration changes, oldest first, as `mks epoch` shows them.
@@ -138,8 +136,8 @@ pub struct State {
     pub access: Access,
     /// Names of dropped keyspaces that can't be reused until all members have applied the drop ([`HELD_NAMES_LEVEL`]).
     pub held_names: BTreeMap<String, HeldName>,
-    /// GC's cutoff times for expired values, and its cutoff epochs for tombstones in keyspaces with causal versioning.
-    /// Unused until the cluster reaches the feature level [`PURGE_LEVEL`].
+    /// The cutoffs up to which GC may purge expired values and the tombstones of causal keyspaces. Unused below the
+    /// feature level [`PURGE_LEVEL`].
     pub horizons: Horizons,
 }
 
@@ -174,8 +172,8 @@ pub enum Entry {
         zone: String,
         /// The node's relative share of the data. Ignored for a known member once the cluster is formed.
         weight: u32,
-        /// The random ids of the node's recent starts, read from its data directory. The cluster remembers the id of
-        /// the node's last accepted start. If that id is missing here, the directory is an outdated copy.
+        /// Random ids of the node's recent starts, used to detect an outdated data directory. Such a directory lacks
+        /// the id of the last start that the cluster accepted.
         boot_ids: BootIds,
     },
     /// Installs the first ring. The leader computes it, and every node verifies it.
@@ -265,19 +263,18 @@ pub enum Entry {
         /// The incarnation of the reporting node, which rises at each restart. The report is refused if the node has
         /// restarted since.
         incarnation: Incarnation,
-        /// The progress that the member reports: an epoch and a timestamp. The member has finished all writes and hints
-        /// up to that epoch. All its writes in later epochs get timestamps above that timestamp.
+        /// The member has finished all writes and hints up to this watermark's epoch. Its writes in later epochs get
+        /// timestamps above this watermark's timestamp.
         watermark: Watermark,
     },
-    /// An owner's report to tombstone GC that it is in sync with the other owners of these partitions. It has every
-    /// write that they accepted while the configuration's version (the epoch) was at most `closed`.
+    /// An owner's report to tombstone GC that, for these partitions, it has every write that the other owners accepted
+    /// up to the epoch `closed`.
     Confirm {
         node: NodeId,
-        /// The owners have the same records up to this epoch. Before they compared their data, they had stopped
-        /// accepting writes from this epoch or earlier.
+        /// The owners have the same records up to this epoch, and accept no further writes from it or earlier epochs.
         closed: Epoch,
-        /// How many ring and replication changes ([`State::changes`]) had begun when the reporting owner compared its
-        /// data with the other owners. If another change has begun since, the report is outdated and is refused.
+        /// The value of [`State::changes`] when the owner compared its data with the other owners. The report is
+        /// refused if another ring or replication change has begun since.
         changes: u64,
         /// The partitions that the owner reports as in sync, up to [`CONFIRM_MAX`].
         partitions: Vec<PartitionId>,
@@ -285,8 +282,8 @@ pub enum Entry {
     /// A node's report to tombstone GC that it has deleted its copies of all partitions that it does not own.
     Rid {
         node: NodeId,
-        /// How many ring and replication changes ([`State::changes`]) had begun when the node looked for stale
-        /// partition copies to delete. A later change may leave new stale copies, so this entry is then refused.
+        /// The value of [`State::changes`] when the node looked for stale partition copies. The entry is refused if
+        /// another ring or replication change has begun since, because that may leave new stale copies.
         changes: u64,
     },
     /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
@@ -301,8 +298,8 @@ pub enum Entry {
     },
     /// The leader's Raft entry that starts moving keyspaces to their requested N, R and W ([`State::wanted`]).
     BeginCopies {
-        /// Number of ring or replication changes ([`State::changes`]) when the leader made this entry. The entry is
-        /// refused if another change has begun since.
+        /// The value of [`State::changes`] when the leader made this entry. The entry is refused if another ring or
+        /// replication change has begun since.
         changes: u64,
     },
     /// Alters a keyspace like [`Entry::AlterKeyspace`], but only if the epoch has not changed since the operator's dry
@@ -317,8 +314,8 @@ pub enum Entry {
     /// supports. The request is refused if a member has joined or restarted since then.
     Level {
         level: u32,
-        /// The members that told the leader that they support `level`, each with the random id of its running process.
-        /// A different id shows that the member has restarted since, possibly with an older release.
+        /// The members that support `level`, each with the id of its latest start. The id detects a restart, after
+        /// which the member might run an older release.
         members: BTreeMap<NodeId, u128>,
     },
     /// Removes a keyspace with all its data. Requires [`DROP_LEVEL`].
@@ -329,8 +326,8 @@ pub enum Entry {
         /// since.
         seen: Option<Epoch>,
     },
-    /// A request to disable a plugin that failed too often. Unlike [`Entry::QuarantinePlugin`], it disables the plugin
-    /// only temporarily the first time. Nodes use it once all members support it (feature level [`PAUSE_LEVEL`]).
+    /// Quarantines a plugin that failed too often. Unlike with [`Entry::QuarantinePlugin`], its first quarantine is
+    /// temporary. Requires the feature level [`PAUSE_LEVEL`].
     PausePlugin {
         plugin: ResolverHash,
         /// The member on which the plugin failed.
@@ -517,8 +514,7 @@ impl State {
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
                 self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }
-            // An `Entry::Signed` wraps another log entry with its author and time. `State::apply` has already unwrapped
-            // the entry once, so this one was wrapped twice, which is invalid.
+            // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }
     }

@@ -60,13 +60,11 @@ impl Copies {
         self.r + self.w > self.n
     }
 
-    /// Whether each node can switch to the N, R and W in `then` on its own, without coordination. N must stay the same,
-    /// and neither R nor W may rise.
+    /// Whether nodes can switch to the settings in `then` without coordination. N must stay the same, and neither R nor
+    /// W may rise.
     ///
-    /// Raising W needs coordination, because earlier writes may be on fewer than W owners.
-    ///
-    /// Raising R needs coordination, because a slow node could keep reading with the old R. The operator might then
-    /// lower W, relying on the higher R. The slow node's reads could then miss acknowledged writes.
+    /// Raising W is unsafe because earlier writes may be on fewer than W owners. Raising R is unsafe because a slow
+    /// node could keep using the old R, and miss writes once W is lowered.
     #[must_use]
     pub const fn may_become(self, then: Self) -> bool {
         self.n == then.n && then.r <= self.r && then.w <= self.w
@@ -123,13 +121,13 @@ pub struct Keyspace {
     pub resolver: String,
     /// The content hash that identifies the keyspace's conflict resolver.
     pub resolver_hash: ResolverHash,
-    /// Whether the keyspace keeps concurrent writes as siblings ([`Policy::causal`]). It can't change after creation,
-    /// because the two kinds of keyspace assign version ids (dots) differently.
+    /// Whether the keyspace keeps concurrent writes as siblings ([`Policy::causal`]). Fixed at creation, because it
+    /// determines how writes get their dots.
     pub causal: bool,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
-    /// The kind of plugin that handles the keyspace's conflicts: a resolver that picks versions, a resolver that merges
-    /// values, or a CRDT. A keyspace can't switch to, from or between CRDTs after its creation.
+    /// How the keyspace's plugin handles conflicts: by picking versions, by merging values, or as a CRDT. Whether the
+    /// keyspace holds a CRDT, and which one, is fixed at creation.
     pub role: Role,
 }
 
@@ -140,9 +138,8 @@ pub enum PurgeRule {
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
-    /// The GC rule for keyspaces whose resolver might let a tombstone win over a later write. GC may purge a record
-    /// that has only tombstones, but only if this resolver always chooses the later write.
-    /// [`crate::replica::purge::yields_to_later_writes`] checks that.
+    /// GC may purge a record that has only tombstones, provided that this resolver always prefers a later write to a
+    /// tombstone. [`crate::replica::purge::yields_to_later_writes`] tests that.
     IfResolverYields(ResolverHash),
     /// GC must keep all tombstones, because the keyspace's resolver merges values. A tombstone is an input to the
     /// merge, so deleting it could change the result of a later write.
@@ -169,9 +166,8 @@ impl Keyspace {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether values may have a TTL. Only last-write-wins and causal keyspaces allow that. In other keyspaces, the
-    /// resolver might prefer an expired value to a newer write. The key would then read as missing, and the newer write
-    /// would be lost.
+    /// Whether values may have a TTL, which only last-write-wins and causal keyspaces allow. Elsewhere, the resolver
+    /// might pick an expired value over a newer write, and so lose that write.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
         self.is_last_write_wins() || self.causal
@@ -221,8 +217,8 @@ impl Keyspace {
         if self.typed() && !self.causal {
             return invalid("a keyspace with a data type must be causal".into());
         }
-        // A resolver that merges on read needs a causal keyspace. Such a resolver leaves the siblings in storage. They
-        // go away only when a client writes with a causal context, which only causal keyspaces support.
+        // Merging on read leaves the siblings in storage. Only a write with a causal context removes them, so the
+        // keyspace must be causal.
         if self.role == Role::ReadMerger && !self.causal {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",

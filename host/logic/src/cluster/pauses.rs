@@ -52,8 +52,8 @@ impl State {
         applied
     }
 
-    /// Ends a plugin's quarantine on an operator's request. Only a plugin's first quarantine for repeated failures ends
-    /// by itself. This function resets that count, so the next quarantine is treated as the first.
+    /// Ends a plugin's quarantine on an operator's request. Also forgets its past quarantines, so that the next one for
+    /// repeated failures is temporary again.
     pub(super) fn release_plugin(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
         let applied = self.unquarantine(hash)?;
         self.pauses.remove(&hash);

@@ -242,9 +242,8 @@ impl Ring {
         self.iter().filter(|(_, owners)| owners.iter().take(usize::from(n)).any(|&owner| owner == node)).count()
     }
 
-    /// Builds a ring that mixes this ring and `next`. A partition keeps its current owners if `stays` returns true for
-    /// it, and otherwise gets its owners from `next`. If one ring has more owners per partition, its lists are cut to
-    /// the length of the other's.
+    /// Builds a ring in which each partition keeps its owners if `stays` returns true for it, and otherwise gets those
+    /// in `next`. If the two rings differ in owners per partition, the smaller number applies.
     #[must_use]
     pub fn blend(&self, next: &Self, stays: impl Fn(PartitionId) -> bool) -> Self {
         let width = self.width.min(next.width);

@@ -25,8 +25,7 @@ pub(super) struct Identity {
 pub(super) const RENEWALS_MAX: u32 = 1 << 24;
 
 impl Identity {
-    /// Creates a member's SWIM identity: its node id, its incarnation, and a count of gossip rejoins that starts at
-    /// zero. Gossip messages may later report a higher count.
+    /// Creates a member's SWIM identity, with its count of gossip rejoins at zero.
     pub(super) const fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self { node, incarnation, renewal: 0 }
     }
@@ -153,8 +152,8 @@ struct Item {
 }
 
 impl Item {
-    /// Maximum size of one encoded datagram header or member update. A header is the longer of the two. It has three
-    /// member identities of at most 25 bytes each, and a few small fields.
+    /// Maximum size of one encoded header or member update. The header is larger: three identities of up to 25 bytes
+    /// each, plus a few small fields.
     const BYTES_MAX: usize = 96;
 
     const fn new() -> Self {

@@ -485,8 +485,8 @@ fn updates_about_non_members_and_other_incarnations_are_ignored() {
     assert_eq!(node.datagram(now, NodeId(1), one, &stranger, &mut Vec::new()), Err(Dropped::Stranger));
 }
 
-/// A forged gossip update declares a live member down. It also claims that the member has rejoined more often than it
-/// has, so the member's real messages look outdated. The other nodes must still come to see the member as alive.
+/// A live member must come to be seen as alive again after forged gossip declares it down. The forgery also inflates
+/// the member's rejoin count, so that its real messages look outdated.
 #[test]
 fn a_node_recovers_from_a_down_update_with_a_false_renewal() {
     for renewal in [1, 1_000, RENEWALS_MAX - 1] {

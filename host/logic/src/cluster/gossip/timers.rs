@@ -57,11 +57,10 @@ pub(super) struct Timers {
 }
 
 impl Timers {
-    /// Schedules a gossip timer for the time `at`. The new timer replaces any pending timer of the same kind.
+    /// Schedules a gossip timer for the time `at`, replacing any pending timer of the same kind.
     ///
-    /// Exception: if an identical timer is pending with an earlier deadline, that timer stays. Each failed probe of a
-    /// suspected member sets the same suspicion timer again. Replacing that timer would keep postponing the moment at
-    /// which the member is declared down.
+    /// An identical timer is never postponed. Otherwise each failed probe would restart the suspicion timer, and delay
+    /// declaring the member down.
     pub(super) fn set(&mut self, at: MonoUs, due: Due) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {
