@@ -87,10 +87,10 @@ fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
     RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
 }
 
-/// Returns the cargo target directory for building plugins. All build profiles use the same directory.
+/// Returns the cargo target directory for building plugins, which all build profiles share.
 ///
-/// Each clone of the repository normally gets its own directory. If `builds_std` is true, the build also compiles
-/// Rust's standard library. All clones then share one directory, so that the library is compiled only once.
+/// Each clone of the repository gets its own, unless the build also compiles the standard library (`builds_std`).
+/// Sharing one directory then avoids compiling it repeatedly.
 fn plugin_target_dir(out: &Path, root: &Path, builds_std: bool) -> PathBuf {
     // Cargo sets `OUT_DIR` to <target>/<profile>/build/<package>/out, so the target directory is four levels up.
     let shared_dir = out.ancestors().nth(4).unwrap_or(out).join("guests");

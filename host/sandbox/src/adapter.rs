@@ -1,7 +1,7 @@
 //! Loads storage adapter plugins and validates their output.
 //!
-//! An adapter reads the operator's options, and chooses a native storage engine and its settings. This choice is called
-//! a plan. The adapter also declares whether the node must pass keys and values through it, for example for encryption.
+//! From the operator's options, an adapter chooses a storage engine and its settings (the plan). It may also ask to
+//! process keys and values, for example to encrypt them.
 
 use crate::bindings::storage_adapter::adapter as wit;
 use crate::builtin;
@@ -72,8 +72,8 @@ fn call_error(deadline: Deadline, name: &str, store: &Store<HostState>, error: &
     SandboxError::Failed { component: name.to_owned(), reason: deadline.explain_call(store, error) }
 }
 
-/// Loads a storage plugin, which is either a storage engine or an adapter. For an adapter, calls its `open` function in
-/// a new WebAssembly instance, and validates the engine name and settings that it returns.
+/// Loads a storage engine or a storage adapter. For an adapter, also calls its `open` function and validates the
+/// result.
 pub(crate) fn open(
     adapters: Adapters<'_>,
     source: &AdapterSource,

@@ -1,7 +1,7 @@
 //! Host bindings, generated from the WIT contracts in `proto/plugin`.
 //!
-//! Some generated code is unused. A plugin may implement just a part of a WIT world. For such worlds, the host uses the
-//! bindings of the individual interfaces, not the binding of the whole world.
+//! Some generated code is unused: where a plugin may implement only part of a WIT world, the host binds each interface
+//! separately.
 #![allow(dead_code, unsafe_code, missing_debug_implementations, unreachable_pub, clippy::all)]
 
 /// Bindings for resolvers. A resolver that reads only metadata implements a subset of the WIT world `value-resolver`.

@@ -33,8 +33,8 @@ pub enum CacheState {
     Intact,
     /// The cached files did not match their recorded hashes. The affected plugins are compiled again on their next use.
     Repaired {
-        /// The sorted names of the compiled plugin files that were deleted because they failed verification. The list
-        /// can be empty, for example if only the file that lists the expected hashes was damaged.
+        /// The sorted names of the deleted cache files. May be empty, for example if only the list of hashes was
+        /// damaged.
         removed: Vec<String>,
     },
 }
@@ -118,8 +118,8 @@ impl Cache {
         let kept = dir_lock.and_then(|_dir_lock| {
             write_atomic(&path, code)?;
             let mut tree = Tree::of(&self.native)?;
-            // In the cache's list of file hashes, update only the entry for the native code that was just written.
-            // Another file may have become corrupt, and saving its current hash would hide the corruption.
+            // Record only the new file's hash. Saving the current hashes of the other files could hide their
+            // corruption.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
             known.files.insert(name, hash);
             known.root = tree.root;
@@ -185,8 +185,8 @@ impl Cache {
         }
         let tree = Tree::of(&self.native)?;
         let record = tree.to_text();
-        // Save the list of the compiled plugin files' hashes, if it has changed. A failed write is logged and ignored,
-        // because a full disk must not prevent the node from starting.
+        // Save the file hashes if they have changed. Only log a failure, because a full disk must not keep the node
+        // from starting.
         if fs::read(&self.record).ok().as_deref() != Some(record.as_bytes())
             && let Err(error) = write_atomic(&self.record, record.as_bytes())
         {
@@ -198,8 +198,8 @@ impl Cache {
     }
 }
 
-/// Deletes every entry of the cache directory that has no recorded hash. Such an entry is never read, because it could
-/// be a symlink to any path.
+/// Deletes the entries of the cache directory that have no recorded hash. It does not read them, because they could be
+/// symlinks to any path.
 fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {

@@ -1,14 +1,11 @@
-//! Runs data types, which are plugins that implement CRDTs. Clients change a value with operations, and replicas merge
-//! their copies of the value.
+//! Runs data types, which are plugins that implement CRDTs.
 //!
-//! Every call gets a fresh instance. The sizes of inputs and outputs are limited, and a failed call never changes the
-//! stored state.
+//! Every call gets a fresh instance. Input and output sizes are limited, and a failed call never changes the stored
+//! state.
 //!
-//! Copies of a value can grow independently during a network partition, and must still be mergeable afterwards. A merge
-//! needs about three times as much memory and time as an operation on one copy. It needs more if more copies differ.
-//!
-//! So an operation that enlarges a value gets a lower memory limit than all other calls. If the operation needs more
-//! memory, it fails with [`DataTypeError::Full`].
+//! Replicas that grow during a network partition could become too large to merge: a merge needs about three times the
+//! memory and time of an operation, or more with many replicas. So an operation that grows a value gets a lower memory
+//! limit than other calls, and fails with [`DataTypeError::Full`] beyond it.
 
 use crate::bindings::datatype::{crdt, crdt_delta};
 use crate::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
@@ -30,14 +27,14 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 /// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
 pub const STATES_MAX: usize = 64;
-/// The limit on the total size of the CRDT states that one plugin call merges. Larger states are merged two at a time,
-/// in separate calls, because the plugin's memory is freed only when a call ends.
+/// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
+/// this size, each call merges just two states.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
 /// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
 const BYTES_PER_MS: usize = 1 << 10;
-/// A plugin that is too slow gets suspended. The threshold for a slow call is defined per conflict resolved, but CRDT
-/// calls have no conflicts to count. So this many bytes of CRDT state count as one conflict.
+/// The circuit breaker scales its threshold for slow calls by the number of conflicts in a call. For a CRDT call, this
+/// many bytes of state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
 /// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
 /// needs less than 100 bytes per input byte.
@@ -79,8 +76,7 @@ pub enum DataTypeError {
          or use several keys"
     )]
     Full {
-        /// The quantity that is over its limit, for the error message: the size of the CRDT state, or the memory that
-        /// the operation uses.
+        /// Names the exceeded limit in the error message: state size or memory use.
         what: &'static str,
         bytes: usize,
         max: usize,
@@ -132,9 +128,8 @@ pub(crate) struct Bounds {
     pub(crate) deadline_ms: u64,
     /// The size limit for a client's CRDT operation, and for a CRDT state that an operation has made larger.
     pub(crate) state_bytes_max: usize,
-    /// The most plugin memory, in bytes, that an operation may use if it makes a CRDT state larger. Other calls, such
-    /// as merges, must work on states that already exist. They get this amount plus an allowance for the size of their
-    /// input.
+    /// The plugin memory limit, in bytes, for an operation that grows a CRDT state. Other calls, such as merges, get
+    /// extra memory for their input, because they must not fail on existing states.
     pub(crate) growth_bytes_max: usize,
     /// The upper limit on the memory of any instance.
     pub(crate) memory_bytes_max: usize,
@@ -162,8 +157,8 @@ pub struct DataType {
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
     bounds: Bounds,
-    /// Whether the plugin ships in the binary of some node, not necessarily this node. The circuit breaker never
-    /// suspends a built-in plugin: it was tested with its release, and operators can't remove it.
+    /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
+    /// release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -475,9 +470,8 @@ impl DataType {
         answer
     }
 
-    /// Decides whether a failed CRDT operation or query is the client's fault or the plugin's. A request that the
-    /// plugin rejects is normally the client's fault. It is the plugin's fault if the plugin also can't read the stored
-    /// CRDT state.
+    /// Decides whether the client or the plugin is to blame for a failed CRDT call. A rejected request is the client's
+    /// fault, unless the plugin can't read the stored state either.
     pub(crate) fn classify(&self, state: Option<&[u8]>, error: DataTypeError) -> TypeError {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {

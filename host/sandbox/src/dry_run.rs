@@ -9,8 +9,8 @@ use mks_logic::port::{
 };
 use std::sync::Arc;
 
-/// Calls resolvers and data types that an operator is trying out on a keyspace. The normal resource limits apply.
-/// Failures bypass the circuit breaker, so they can't suspend a plugin that other keyspaces depend on.
+/// Calls plugins that an operator is trying out, under the normal resource limits. A failure here never suspends the
+/// plugin, because other keyspaces may depend on it.
 #[derive(Clone, Debug)]
 pub struct DryRun(Arc<Sandbox>);
 

@@ -297,8 +297,8 @@ impl Deadline {
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
-    /// The thread's CPU time halfway through the plugin call's time limit. Later checks compare with this value, to
-    /// tell a busy plugin from a thread that was starved of CPU.
+    /// The thread's CPU time halfway to the call's deadline. If it has barely grown by the deadline, the thread was
+    /// starved of CPU and the plugin is not to blame.
     since: Option<Duration>,
     checks: u32,
 }
@@ -313,9 +313,9 @@ impl CallTimer {
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
         let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // A plugin call is checked halfway to its deadline, and then every `rest` ticks. Interrupt the call only if it
-        // has really been running: since the first check, it must have used at least `rest / 2` ticks of CPU time.
-        // Requiring all `rest` ticks would be too strict, because ticks are coarse and arrive late under load.
+        // Don't interrupt a call that was only starved of CPU. It must have run for at least half of the `rest` ticks
+        // between the first check and the deadline. Half is enough, because ticks are coarse and arrive late under
+        // load.
         let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
         if busy || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
@@ -362,8 +362,8 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
     config
 }
 
-/// Returns the minimum address space to reserve for each WebAssembly memory: the largest memory limit in `options`.
-/// Unused address space costs nothing. Each plugin instance is still held to its own limit.
+/// Returns the address space that each WebAssembly memory needs: the largest memory limit in `options`. This only
+/// reserves addresses, and does not raise any plugin's own limit.
 fn slot_bytes(options: &SandboxOptions) -> usize {
     options.instance_bytes_max.max(options.data_type_bytes_max)
 }

@@ -73,8 +73,7 @@ pub enum SandboxError {
         component: String,
         /// The WIT interface that the component must export.
         expected: &'static str,
-        /// Describes the plugin's actual exports. The text lists the exported interfaces, or explains how their types
-        /// differ from the required types.
+        /// What the plugin exports instead, or how its types differ from the required ones.
         found: String,
     },
     /// The plugin trapped, timed out, ran out of memory, or returned an invalid description.

@@ -1,14 +1,13 @@
 //! A circuit breaker that suspends a resolver or data type after repeated failures.
 //!
-//! A failing plugin loses no data, because a failed call leaves the conflict unresolved. But a plugin that loops
-//! forever blocks each call until its deadline. So the node stops calling a plugin that fails on [`FAULTS_MAX`]
-//! different keys within [`WINDOW`]. The cluster then decides what to do with the plugin.
+//! A failed call loses no data, but it may block until its deadline. So the node stops calling a plugin that fails on
+//! [`FAULTS_MAX`] different keys within [`WINDOW`]. The cluster then decides what to do with the plugin.
 //!
-//! Client operations on a data type suspend it only if they fail on at least [`CONNECTIONS_MIN`] connections. So
-//! neither one client nor one bad value can suspend a plugin for all clients.
+//! One client must not be able to suspend a plugin for all. So failed client operations must come from at least
+//! [`CONNECTIONS_MIN`] connections.
 //!
-//! A slow plugin delays all keyspaces, because the store has one writer thread. So the circuit breaker also records a
-//! failure if slow calls use more than [`SLOW_MAX`] of CPU time within a second.
+//! A slow plugin delays all keyspaces, because they share one writer thread. So using more than [`SLOW_MAX`] of CPU
+//! time per second in slow calls also counts as a failure.
 
 use cpu_time::ThreadTime;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,8 +17,7 @@ use std::time::{Duration, Instant};
 
 /// A plugin is suspended when it fails on this number of different keys within [`WINDOW`].
 pub(crate) const FAULTS_MAX: usize = 5;
-/// When a plugin fails on clients' operations, the node disables the plugin only if those operations came from at least
-/// this number of client connections.
+/// Failed client operations suspend a plugin only if they came from at least this many connections.
 const CONNECTIONS_MIN: usize = 2;
 /// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -33,8 +31,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high write rate
 /// and not a slow plugin, so the circuit breaker ignores them.
 const SLOW: Duration = Duration::from_millis(1);
-/// One call to a conflict resolver plugin handles a batch of conflicts, and a larger batch may take longer. The
-/// threshold for a slow call is [`SLOW`] for every `CONFLICTS_PER_SLOW` conflicts in the batch.
+/// Larger batches may take longer: a resolver call gets [`SLOW`] per this many conflicts before it counts as slow.
 const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
@@ -60,8 +57,8 @@ struct Recent {
     /// The plugin's recent failures. Each entry has the time of the failed call, and the hashes of the record keys in
     /// that call. No key appears in two entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
-    /// The client connections that recently sent a CRDT operation on which this plugin failed, each with the time of
-    /// its latest failure. They are tracked so that a single connection can't get the plugin suspended.
+    /// When each client connection last sent a CRDT operation that made this plugin fail. Tracked so that one
+    /// connection alone can't get the plugin suspended.
     connections: BTreeMap<u64, Instant>,
     /// The end time and the CPU time of each recent slow call.
     slow: VecDeque<(Instant, Duration)>,
@@ -105,8 +102,8 @@ impl Faults {
         answer
     }
 
-    /// Records the CPU time of a plugin call that ended at `now`, if the call was slow (at least `SLOW`, or more for a
-    /// large batch). Also records a failure if the slow calls of the last second add up to more than `SLOW_MAX`.
+    /// Records a plugin call's CPU time if the call was slow. More than `SLOW_MAX` of such time within one second
+    /// counts as a failure.
     fn record_work(&self, now: Instant, conflicts: usize, work: Duration) {
         if work < SLOW * (conflicts / CONFLICTS_PER_SLOW).max(1) as u32 {
             return;
@@ -171,8 +168,8 @@ mod tests {
         assert!(!faults.is_suspended());
     }
 
-    /// Feeds simulated plugin failures to a new circuit breaker, and returns whether the breaker trips. Each failure is
-    /// a pair: the hashes of the keys in the failed call, and the id of the client connection that caused it, if any.
+    /// Returns whether these plugin failures trip a new circuit breaker. Each failure is given as (key hashes, client
+    /// connection id).
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (faults, now) = (Faults::default(), Instant::now());
         for (keys, connection) in failures {

@@ -3,8 +3,7 @@
 //! `componentize-qjs` before 0.5 passes 64-bit integers to JavaScript as doubles. Real timestamps are so large that 16
 //! adjacent values round to the same double. A resolver may then keep the earlier of two writes.
 
-/// The text to search for in a plugin to find the version of its JavaScript engine. The engine's error messages contain
-/// this source path, followed by the minor version.
+/// A source path that appears in the JavaScript engine's error messages. The engine's minor version follows it.
 const LIBRARY: &[u8] = b"/rquickjs-core-0.";
 /// The first minor version of `rquickjs-core` that keeps 64-bit integers exact.
 const EXACT: u32 = 14;

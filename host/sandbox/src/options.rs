@@ -24,8 +24,8 @@ pub struct SandboxOptions {
     pub state_bytes_max: usize,
     /// The memory limit of a CRDT plugin's instance, in bytes. Must be a multiple of 64 KiB.
     ///
-    /// An operation that makes a CRDT value larger has a lower limit, the separate setting `instance_bytes_max`. That
-    /// leaves enough memory to merge diverged copies of the value later.
+    /// Operations that grow a value get only `instance_bytes_max`. The difference leaves room to merge diverged
+    /// replicas later.
     pub data_type_bytes_max: usize,
     /// The maximum number of installed data types, not counting built-in data types.
     pub data_types_max: usize,

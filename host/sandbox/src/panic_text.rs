@@ -28,8 +28,8 @@ fn find(memory: &[u8]) -> Option<String> {
             let text = &text[..text.len().min(BYTES_MAX + 1)];
             let is_text = |byte: &u8| *byte >= b' ' || matches!(byte, b'\n' | b'\t');
             let end = text.iter().position(|byte| !is_text(byte)).unwrap_or(text.len());
-            // Skip an empty message. It is a false match: the SDK's constants for the start and end markers are also in
-            // the plugin's memory, and look like an empty message.
+            // Skip an empty message. The plugin's memory also holds the start and end markers as constants, which can
+            // look like one.
             if end > 0 && text.get(end).is_none_or(|byte| *byte == END) {
                 return Some(String::from_utf8_lossy(&text[..end]).trim().to_owned());
             }

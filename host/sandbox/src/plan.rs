@@ -1,5 +1,5 @@
-//! The input and output types of a storage adapter's `open` function. A storage adapter is a plugin that can turn the
-//! operator's options into a choice of native storage engine and its settings.
+//! The input and output of a storage adapter's `open` function, which chooses a storage engine and its settings from
+//! the operator's options.
 
 use mks_logic::port::ResolverHash as ContentHash;
 use std::fmt;

@@ -56,8 +56,8 @@ pub enum Outcome {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Answer {
     Verdict(Verdict),
-    /// The metadata is not enough: the resolver needs the conflicting values to decide. Only a resolver that implements
-    /// resolution by value may return this answer.
+    /// The resolver can't decide the conflict from metadata alone, and asks for the values. Only valid from a resolver
+    /// that can inspect values.
     AskByValue,
 }
 
@@ -70,11 +70,11 @@ pub(crate) enum Reuse {
     Never,
 }
 
-/// The deadline of a read-time resolver grows by one millisecond for this many bytes of conflicting values. For
-/// comparison, a JSON merge in JavaScript processes that amount in a third of a millisecond.
+/// At read time, a resolver gets one extra millisecond per this many bytes of conflicting values. That is three times
+/// what a JSON merge in JavaScript needs.
 const BYTES_PER_MS_AT_READ: usize = 1 << 10;
-/// A conflict resolver that runs at write time gets one extra millisecond for every `BYTES_PER_MS_AT_WRITE` bytes of
-/// conflicting values. It gets less time than a read-time resolver, because it blocks the only writer thread.
+/// At write time, a resolver gets one extra millisecond per this many bytes of conflicting values. That is less time
+/// than at read time, because it blocks the only writer thread.
 const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
 
 /// A loaded resolver plugin.
@@ -95,8 +95,8 @@ pub struct Resolver {
     pub(crate) merge_bytes_max: usize,
     /// A lock-free pool of idle instances whose last call succeeded. `None` for [`Reuse::Never`].
     warm: Option<ArrayQueue<Instance>>,
-    /// Whether the plugin ships in the binary of some node, not necessarily this node. The circuit breaker never
-    /// suspends a built-in plugin: it was tested with its release, and operators can't remove it.
+    /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
+    /// release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) faults: Faults,
     calls: AtomicU64,
@@ -286,9 +286,8 @@ impl Resolver {
         }
     }
 
-    /// Runs a resolver call, and reports its CPU time to the circuit breaker that suspends slow plugins. The time is
-    /// not reported for built-in resolvers. Nor is it reported for read-time resolvers, which do not block the writer
-    /// thread.
+    /// Runs a resolver call. For an uploaded resolver that runs at write time, reports the CPU time to the circuit
+    /// breaker, because a slow call blocks the writer thread.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.timed(conflicts, call) }
     }

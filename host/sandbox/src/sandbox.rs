@@ -25,8 +25,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-/// Limits the input of one call to a merge plugin. The sibling values together may be at most the plugin instance's
-/// memory limit divided by this number.
+/// The sibling values passed to a merge plugin may fill at most 1/`MERGE_SHARE` of its memory.
 const MERGE_SHARE: usize = 4;
 
 /// The names of the WIT interfaces of all kinds of plugins. A plugin must export one of them. Used in error messages.
@@ -41,8 +40,8 @@ const ALLOWED: &[Interface] = &[resolver::SIBLINGS, storage_engine::FILES];
 pub enum Plugin {
     Resolver(Box<Resolver>),
     DataType(Box<DataType>),
-    /// A storage adapter: a plugin that can turn the operator's options into a choice of native storage engine and its
-    /// settings. [`Sandbox::plan`] returns that choice.
+    /// A storage adapter, which can choose a storage engine and its settings from the operator's options. See
+    /// [`Sandbox::plan`].
     Adapter(AdapterInfo),
     /// A storage engine.
     Engine(Arc<StorageEngine>),
@@ -189,9 +188,10 @@ impl Sandbox {
         Ok(hash)
     }
 
-    /// Installs a built-in plugin. Its bytes may come from a peer that runs another release, as in a rolling upgrade.
-    /// Built-in plugins do not count towards the limits on uploaded plugins, and are never suspended. Installing the
-    /// same bytes again has no effect.
+    /// Installs a built-in plugin, possibly one from a peer that runs another release. Installing it again has no
+    /// effect.
+    ///
+    /// Built-in plugins are exempt from upload limits and are never suspended.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid plugin for `role`.
@@ -369,10 +369,10 @@ impl Sandbox {
         resolver.map(|resolver| with(&resolver))
     }
 
-    /// Merges siblings with the resolver plugin whose content hash is `hash`. The closure `ask` calls the plugin.
+    /// Merges siblings with the resolver `hash`. The closure `ask` makes the plugin call.
     ///
-    /// The siblings, the merged value and the plugin's working data must all fit in the plugin's memory. Oversized
-    /// siblings are rejected before the call, so they do not count as a failure of the plugin.
+    /// Siblings that are too large for the plugin's memory are rejected first, so that the plugin is not blamed for
+    /// failing on them.
     pub(crate) fn merge_with(
         &self,
         hash: ResolverHash,

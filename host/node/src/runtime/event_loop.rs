@@ -112,8 +112,8 @@ struct EventLoop {
     parts: EventLoopParts,
     /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// The results of disk reads that the metadata cache answered at once. They are passed to the node's state machine
-    /// right after it has handled the current input.
+    /// Disk reads that were answered from the metadata cache. The state machine gets these results right after its
+    /// current input.
     cache_hits: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
@@ -122,8 +122,8 @@ struct EventLoop {
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
     addresses: AddressBook,
-    /// The peers whose ring differs from this node's ring for the same configuration version (epoch). Maps each such
-    /// peer to the last epoch for which the mismatch was logged.
+    /// The peers that have a different ring than this node for the same epoch, each with the last epoch for which that
+    /// was logged.
     forked: BTreeMap<NodeId, Epoch>,
     /// The node's statistics as of the last metrics update. The next update increments each metric by the change since
     /// then.
@@ -256,9 +256,8 @@ impl EventLoop {
         self.step_traced(Input::Client { ticket, request }, trace);
     }
 
-    /// Starts anti-entropy on an operator's request. The reply holds the statistics from just before the start, so that
-    /// the caller can measure progress. Only `demanded`, the number of replica comparisons still to run, is read after
-    /// the start, so it includes the comparisons just requested.
+    /// Starts anti-entropy for an operator. Replies with the statistics from just before it, as a baseline for
+    /// progress. Only `demanded`, the number of replica comparisons left to run, already includes this request.
     fn repair(&mut self, RepairCall { partition, started }: RepairCall) {
         let before = self.parts.node.sync_stats();
         self.step(Input::Repair { partition });
@@ -268,9 +267,8 @@ impl EventLoop {
         let _ = started.send(SyncStats { demanded, ..before });
     }
 
-    /// Starts a scrub on an operator's request. The reply holds the statistics from just before the start, so that the
-    /// caller can measure progress. The exception is `demanded`, the number of partitions still to scrub, which
-    /// includes those just requested.
+    /// Starts a scrub for an operator. Replies with the statistics from just before it, as a baseline for progress.
+    /// Only `demanded`, the number of partitions left to scrub, already includes this request.
     fn scrub(&mut self, ScrubCall { partition, started }: ScrubCall) {
         let before = self.parts.node.scrub_stats();
         self.step(Input::Scrub { partition });
@@ -366,8 +364,8 @@ impl EventLoop {
         });
         self.parts.state.store(Arc::clone(&state));
         self.step(Input::Cluster(state));
-        // Exit if a newer process has taken over this node's id. If this node was removed from the cluster instead,
-        // don't exit here: the Raft module stops the node and reports the exact reason.
+        // Exit if a newer process has taken over this node's id. A node that was removed from the cluster is stopped by
+        // the Raft module instead, which reports the exact reason.
         if self.parts.node.is_fenced() && self.parts.state.load().members.contains_key(&me) {
             self.exit = Some(ExitReason::Fenced(me));
         }

@@ -130,8 +130,8 @@ impl Signer {
         let given = Hash::from_slice(&URL_SAFE_NO_PAD.decode(given).ok()?).ok()?;
         let (rest, expires_ms) = claims.rsplit_once('.')?;
         let (user, version) = rest.rsplit_once('.')?;
-        // Tokens of the user `root` use 0 as the cluster id in their signature. The command-line tool creates these
-        // tokens itself, and it knows the cluster key but not the cluster id.
+        // Tokens of `root` are signed with cluster id 0, because the CLI creates them itself and does not know the real
+        // id.
         let (cluster, credential) = match user {
             ROOT => (0, Credential::Root),
             _ => (cluster, Credential::Login { user: user.to_owned(), version: version.parse().ok()? }),

@@ -13,8 +13,8 @@ use std::sync::Arc;
 const DESCRIPTION_CHARACTERS_MAX: usize = 1_024;
 
 impl Caller {
-    /// Records the caller as the author of a cluster change, after checking that the caller still has access.
-    /// `unproven` is the unauthenticated name that the client sent.
+    /// Records the caller as the author of a cluster change. Fails if the caller has lost access. With access control
+    /// off, an anonymous caller is recorded as `unproven`, the name that the client claims.
     pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
         let state = self.state();
         let author = self.permit(&state).author(unproven)?;

@@ -147,8 +147,8 @@ impl Security {
         let certificate = stream.certificate()?;
         let (security, key) = (Arc::clone(self), certificate.key);
         stream.end_when(async move {
-            // Wait one period before the first check, which closes the connection if the certificate is revoked. The
-            // client's first requests can then fail with an explanatory error, instead of a bare disconnect.
+            // Don't close the connection at once for a revoked certificate. The client's first requests should fail
+            // with a clear error, not a bare disconnect.
             sleep(REVOCATION_PERIOD).await;
             while !security.is_revoked(key) {
                 sleep(REVOCATION_PERIOD).await;

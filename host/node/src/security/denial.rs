@@ -4,8 +4,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use mks_proto::moment;
 
-/// Why a caller's authentication failed. The caller gets an error ([`Fault`]) for this only if access control is
-/// enforced.
+/// Why a caller's authentication failed. The call is rejected only if access control is enforced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denial {
     #[error("authentication required: run `mks login`, send a token (MKS_TOKEN), or use a user's certificate")]

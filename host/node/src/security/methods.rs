@@ -67,8 +67,7 @@ const fn route(path: &'static str, grpc_paths: &[&str]) -> Method {
 /// Looks up a gRPC method and its access rule at compile time. The build fails if [`METHODS`] does not list `path`.
 const fn grpc_method(path: &str) -> &'static Method {
     let mut index = 0;
-    // A `const fn` can't use `==` on strings, so compare the paths with `eq_ignore_ascii_case`. Ignoring case is only a
-    // side effect.
+    // A `const fn` can't use `==` on strings, but it can use `eq_ignore_ascii_case`.
     while !METHODS[index].path.eq_ignore_ascii_case(path) {
         index += 1;
         assert!(index < METHODS.len(), "a gRPC method has no access rule; add it to METHODS");

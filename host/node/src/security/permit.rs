@@ -36,12 +36,11 @@ impl From<OperationKind> for Action {
 pub struct Permit<'a> {
     caller: &'a Caller,
     state: &'a State,
-    /// Whether and how permissions are enforced for this call. This is normally the cluster-wide mode. It is `On`
-    /// (enforced) if this node's settings require that, or if the RPC manages users.
+    /// The access control mode for this call, normally that of the cluster. Forced to `On` if this node's settings
+    /// require it or the RPC manages users.
     mode: Mode,
-    /// Whether this node's cluster state is recent enough to look up the caller's rights. A joining node replays the
-    /// Raft log, whose early states have no users yet. So the node trusts a state only if that state includes the
-    /// node's own join.
+    /// Whether this node knows enough to look up the caller's rights. A joining node may not know the users until it
+    /// has replayed the Raft log up to its own join.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -126,8 +125,8 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Returns the user name to record as the author of a cluster change. `unproven` is an unauthenticated name that
-    /// the client sent. It is used only while access control is off.
+    /// Returns the user name to record as the author of a cluster change. With access control off, an anonymous caller
+    /// is recorded as `unproven`, the name that the client claims.
     pub(super) fn author(&self, unproven: &str) -> Result<String, Fault> {
         if self.enforces() {
             self.enter()?;

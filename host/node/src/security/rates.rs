@@ -1,7 +1,7 @@
 //! Per-user rate limits on this node, as token buckets that hold one second's worth of tokens.
 //!
-//! A bucket can be overdrawn, because the size of a response is known only afterwards and one value may exceed the
-//! rate.
+//! A bucket may go into debt. A response's size is not known in advance, and a single value may be larger than the
+//! bucket.
 
 use super::lock;
 use mks_logic::cluster::access::RateLimits;

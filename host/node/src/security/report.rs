@@ -45,8 +45,8 @@ impl Security {
         warnings
     }
 
-    /// Returns the security warnings that are suitable for logging, because their text is constant. A warning with
-    /// changing text would be logged again after every change.
+    /// Returns the security warnings to log. Warnings whose text keeps changing are left out, because each change would
+    /// be logged again.
     pub(super) fn lasting_warnings(&self) -> Vec<Warning> {
         let mut warnings =
             Vec::from_iter(self.open_ports().map(|text| Code::Insecure.warn(text, "mks cert init --help")));

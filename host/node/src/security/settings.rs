@@ -84,8 +84,8 @@ pub struct Policy {
     /// Whether other machines may connect without TLS or without a credential. `true` allows that, and `false` forbids
     /// it. If unset, the node allows it but warns.
     pub insecure: Option<bool>,
-    /// Whether a new cluster enforces access control from the start. If true, a node that has not yet received the
-    /// cluster's list of users serves only the user `root`.
+    /// Whether a new cluster enforces access control from the start. If true, a node serves only `root` until it has
+    /// received the list of users.
     pub users: bool,
     /// A file that lists blocked user names, access token ids, and ids of certificate public keys. This node rejects
     /// them even if the cluster still accepts them.

@@ -60,9 +60,8 @@ async fn admit(
 ) -> Result<Request, Fault> {
     let checked = |batch| check(handle, caller, |checker| checker.within(timeout).batch(batch));
     match checked(batch.clone()) {
-        // A range delete first lists its keys, which may use up the user's rate limit. So wait, and then check the
-        // batch of deletes again. Returning `RateLimited` would not help: the client's retry would list the keys again,
-        // and could hit the limit again.
+        // Listing the keys may have used up the user's rate limit, so wait and try once again. If the client had to
+        // retry, it would list the keys again and could hit the same limit.
         Err(fault) if fault.reason == Reason::RateLimited => {
             tokio::time::sleep(RATE_PAUSE).await;
             checked(batch)

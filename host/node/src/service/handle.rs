@@ -101,8 +101,8 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// Returns a signer that encodes the causal contexts in the reply to `request` as opaque, signed client tokens. The
-    /// signer remembers the request's keys and session, which it needs for those tokens.
+    /// Returns the signer for the reply to `request`. It turns the reply's causal contexts into opaque, signed tokens
+    /// for the client.
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
         TokenSigner::of(&self.tokens, &self.state.load(), request)

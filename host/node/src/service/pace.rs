@@ -43,8 +43,7 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Waits until the node rejects a new scan or watch because too many are running. The holder of this slot can then
-    /// give it up.
+    /// Waits until another scan or watch is rejected for lack of a free slot. The caller can then give up its own slot.
     pub(crate) async fn contended(&self) {
         self.refused.notified().await;
     }

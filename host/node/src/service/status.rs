@@ -41,8 +41,8 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }
 
-/// Some warnings suggest a command to run on a node's machine, but the operator may be unable to log in there. This
-/// function replaces the suggestion with the setting `cluster.inspect_command`, if that is set.
+/// If a warning suggests a command to run on a node's machine, suggests `cluster.inspect_command` instead, if set. This
+/// helps operators who can't log in to that machine.
 fn for_site(handle: &Handle, warning: Warning) -> Warning {
     let command = &handle.site.inspect_command;
     if warning.machine == 0 || command.is_empty() {

@@ -20,8 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A stream is closed if its client reads nothing for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a client may leave a scan or watch unread before the stream counts as idle. The node closes idle streams
-/// when its concurrency limit rejects a new client.
+/// A scan or watch that is left unread this long may be closed to make room for new clients.
 const YIELD_AFTER: Duration = Duration::from_secs(10);
 /// How long a read may hold the memory reserved for its result. A slower read is probably waiting for a replica, so its
 /// reservation is released for other requests to use.
@@ -39,8 +38,8 @@ pub(crate) struct Reader {
 /// The response messages of a scan or watch. An error ends the stream.
 pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
 
-/// Awaits `read`. `reservation` holds memory for the result. If the read is slow, that memory is released so that other
-/// requests can use it. The caller must always resize `reservation` to the size of the result afterwards.
+/// Awaits `read`. If it is slow, releases the memory reserved for its result, so that other requests can use it.
+/// Afterwards, the caller must always resize `reservation` to fit the result.
 pub(crate) async fn read_into<T>(reservation: &mut Reservation, read: impl Future<Output = T>) -> T {
     let mut read = pin!(read);
     if let Ok(page) = timeout(RESERVED_FOR, &mut read).await {

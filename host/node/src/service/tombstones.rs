@@ -29,11 +29,10 @@ impl Probes {
         self.known_reason(state, rule)
     }
 
-    /// Returns why a keyspace's tombstones are not purged, or `None` if they are. For example, purging is unsafe if the
-    /// resolver lets a tombstone win over a later write.
+    /// Returns why a keyspace's tombstones can't be purged, or `None` if they can.
     ///
-    /// This function never runs the resolver. It uses cached test results, and assumes that an untested resolver is
-    /// safe.
+    /// For example, the resolver may let a tombstone win over a later write. This function only looks up earlier tests
+    /// for that, and treats an untested resolver as safe.
     pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
         match rule {
             PurgeRule::Latest => None,

@@ -36,8 +36,8 @@ pub struct Source {
 struct Cached {
     sample: Arc<Sample>,
     taken: Instant,
-    /// The store's count of write batches and the cluster's configuration number (epoch), both read just before
-    /// sampling. If either has changed since then, the estimate is stale.
+    /// The store's write batch count and the cluster's epoch just before sampling. The estimate is stale once either
+    /// changes.
     changes: (u64, u64),
 }
 
@@ -58,8 +58,7 @@ impl Cached {
 #[derive(Debug, Default)]
 pub struct Sampler {
     latest: ArcSwapOption<Cached>,
-    /// When the latest attempt to estimate the keyspaces' sizes started, even if it failed. This mutex is held while an
-    /// attempt reads the store.
+    /// When the latest sampling of the store started, even if it failed. The mutex is held while sampling runs.
     attempt: Arc<Mutex<Option<Instant>>>,
 }
 

@@ -31,8 +31,8 @@ pub struct NodeView {
     /// Identifies this run of the node's process. The cluster assigns a new number after each restart. The value is
     /// zero until that number is assigned.
     pub incarnation: Incarnation,
-    /// Whether this node can check its wall clock for skew: it has received another member's time, or is the only
-    /// member. The node is not ready until then.
+    /// Whether this node has received another member's time to check for clock skew, or is the only member. The node is
+    /// not ready until then.
     pub hears_clocks: bool,
     /// The offset of this node's clock from most other nodes' clocks. Positive means ahead. Set only if the offset
     /// exceeds the allowed clock skew. This node then refuses to coordinate writes.

@@ -140,9 +140,8 @@ impl Watch {
         Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
     }
 
-    /// Sends a long poll to a replica of one partition, asking which keys have changed. `at` is the poll's index in
-    /// [`Subscription::polls`]. `reservation` is memory for the reply. It is needed only if the poll fetches the
-    /// changed keys.
+    /// Long-polls a replica of one partition for changed keys. `at` is an index into [`Subscription::polls`]. A poll
+    /// that fetches data needs `reservation` as memory for the reply.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
@@ -162,8 +161,7 @@ impl Watch {
         }));
     }
 
-    /// Prepares a watch message for the client. Attaches the token for resuming the watch, and the signer that turns
-    /// causal contexts into tokens.
+    /// Adds to a watch message the token with which the client can resume, and the signer for its causal contexts.
     fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
         let cluster = self.handle.state.load().cluster;

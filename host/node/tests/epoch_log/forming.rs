@@ -192,8 +192,8 @@ async fn move_to(cluster: &mut Cluster, node: u64, addresses: Addresses, join: &
     cluster.start_with(node, options).await.unwrap();
 }
 
-/// All nodes restart with new addresses, as after new pods or DHCP leases. The seeds of node 1 are nodes 2 and 3. The
-/// seed of nodes 2 and 3 is node 1.
+/// All nodes restart with new addresses, as with new pods or DHCP leases. Nodes 2 and 3 know only the new address of
+/// node 1, which knows both of theirs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_that_all_come_back_at_other_addresses_find_each_other() {
     let mut cluster = stopped().await;

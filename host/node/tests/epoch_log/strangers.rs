@@ -61,8 +61,8 @@ async fn a_directory_of_another_cluster_is_refused() {
     cluster.kill(1).await;
     let mut options = cluster.options(1);
     options.store = strayed;
-    // The node starts on the data directory of another cluster, which had only one node. The start must fail. Otherwise
-    // the node would silently become the leader of that other cluster.
+    // Starting on the data directory of another, single-node cluster must fail. Otherwise the node would silently
+    // become that cluster's leader.
     let refused = cluster.start_with(11, options).await;
     assert!(matches!(refused, Err(StartError::OtherCluster { .. })), "{refused:?}");
     let mut options = cluster.options(4);

@@ -45,8 +45,8 @@ async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
     assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
 }
 
-/// Builds a test conflict on which a new resolver can be tried out. The conflict is on `key` in the keyspace "single".
-/// Its siblings are "a" and "b", and the current resolver has merged them into "ab".
+/// Builds a sample conflict for trying out a new resolver: the current resolver merged the siblings "a" and "b" into
+/// "ab".
 fn merged(key: &'static str) -> Trial {
     let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
     let mut versions = Columns::default();

@@ -301,9 +301,8 @@ async fn operate(mut queue: mpsc::Receiver<OperatorCall>, view: Arc<ArcSwap<Node
     }
 }
 
-/// Simulates an anti-entropy run that finishes at once, by updating the statistics. Adds two replica comparisons that
-/// found no difference, and one that repaired records. If `partition` is `None` (all partitions), adds a second
-/// comparison that repaired records.
+/// Simulates an anti-entropy run that finishes at once. The statistics gain two clean comparisons and one repair, or
+/// two repairs if the run covers all partitions.
 fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView>) {
     let before = SyncStats { repaired: 5, clean: 2, ..SyncStats::default() };
     let repaired = if partition.is_some() { 6 } else { 7 };
@@ -312,8 +311,8 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView
     let _ = started.send(SyncStats { demanded: 2, ..before });
 }
 
-/// Simulates a scrub that finds one damaged record in the requested partition. Without a requested partition, the
-/// record is in the last partition. The results also list one corruption from an earlier scrub.
+/// Simulates a scrub that finds one damaged record in the requested partition (by default, the last one). The results
+/// also include a fault from an earlier scrub.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
     let fault = |partition, key, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
@@ -410,8 +409,8 @@ impl FakeEventLoop {
     }
 }
 
-/// Builds the causal context that the fake node returns for a key in a causal keyspace. `upto` is the highest write
-/// counter in the context. Keys with the prefix "wide" get a context of several KiB instead, with 2,000 separate dots.
+/// Builds the fake node's causal context for a key, with write counters up to `upto`. Keys that start with "wide"
+/// instead get 2,000 separate dots (several KiB).
 pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
     let dot = |counter| Dot { node: NodeId(1), incarnation: Incarnation(1), counter };
     if key.partition_key.starts_with(b"wide") {

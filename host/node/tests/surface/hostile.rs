@@ -292,8 +292,8 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 
 #[tokio::test]
 async fn unread_responses_do_not_exhaust_the_memory() {
-    // The node may use 1 MiB for responses that clients have not read yet. That is enough for five values of 200 KiB.
-    // One connection gets only a share of this memory, enough for one such value.
+    // Unread responses may use 1 MiB in total, enough for five values of 200 KiB. One connection's share fits only one
+    // such value.
     let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
     let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
     node.kv().await.put(large).await.unwrap();

@@ -14,9 +14,8 @@ use tokio::net::TcpStream;
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;
 
-/// Which test clients may call which methods. Each row starts with five characters, one for each client, in the order
-/// `SRWOA`: stranger without credentials, reader, writer, operator, admin. A letter means that the client is allowed,
-/// and a dash that it is rejected.
+/// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
+/// admin. For example, `-R--A` allows only the reader and the admin.
 const TABLE: [(&str, &str); 18] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
@@ -72,8 +71,8 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
         }
-        // Send a `GetRequest` to each remaining method of the `Kv` service. This works because their own request types
-        // also have the key in protobuf field 1.
+        // A `GetRequest` works for all remaining `Kv` methods, because their requests also have the key in protobuf
+        // field 1.
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };

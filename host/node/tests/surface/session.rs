@@ -162,8 +162,7 @@ async fn a_session_reads_no_further_than_its_window() {
     while answered.len() < total {
         let open = (total - answered.len()).min(SESSION_WINDOW);
         until("the window fills", || node.held() >= open).await;
-        // The assertion below checks that a `Kv.Session` stream has at most `SESSION_WINDOW` operations in flight.
-        // Yield first, so that a faulty node has time to start too many and fail the test.
+        // Yield, so that a node that ignores `SESSION_WINDOW` has time to start too many operations and fail the test.
         tokio::task::yield_now().await;
         assert_eq!(node.held(), open);
         let released = node.release();

@@ -138,8 +138,8 @@ async fn of_memory(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
 }
 
-/// Writes a node's TLS files so that they trigger warnings. The node's certificate is valid for only one day. The CA
-/// file also contains an intermediate certificate.
+/// Writes TLS files that trigger warnings: a node certificate that is valid for only one day, and a CA file that
+/// contains an intermediate certificate.
 fn certificates(home: &Path) -> Tls {
     let file = |name: &str, text: &str| {
         let mut file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(home.join(name)).unwrap();

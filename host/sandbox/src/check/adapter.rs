@@ -20,13 +20,11 @@ const SECRET_BYTES_MIN: usize = 8;
 const BATCH: usize = 64;
 const BATCH_VALUE_BYTES: usize = 1_024;
 
-/// Tests that a storage adapter decodes every value that it has encoded, and that it detects corruption.
+/// Tests that a storage adapter decodes every value that it has encoded. An adapter with secrets must also detect all
+/// tampering. Others need not, because records have their own checksums.
 ///
-/// `samples` holds optional example values, which supply half of the test values. `secrets` are the secrets, such as
-/// encryption keys, that the adapter was opened with.
-///
-/// An adapter with a secret must detect all tampering with the encoded values. An adapter without secrets need not
-/// detect corruption, because records have their own checksums.
+/// `secrets` are the secrets, such as encryption keys, that the adapter was opened with. `samples`, if given, supplies
+/// half of the test values.
 ///
 /// # Errors
 /// The first counterexample that was found.
@@ -70,8 +68,7 @@ fn try_values(
     }
     let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
     let kept: Vec<&[u8]> = packed.iter().collect();
-    // To simulate disk damage, pick one encoded value of the test batch to corrupt. The index can be one past the last
-    // value, and then no value is corrupted.
+    // Pick one encoded value to corrupt. An index past the end means none.
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;
     let damaged = damaged(&kept, corrupt_at, random);
     let mut page = Rows::default();

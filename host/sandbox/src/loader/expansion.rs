@@ -15,15 +15,14 @@ use wasmparser::{
     InstanceTypeDeclaration, Parser, Payload, TypeBounds,
 };
 
-/// The maximum number of parts (types, functions, instances) in a plugin, after the compiler has inlined each nested
-/// definition at every use. Each part costs the compiler about a microsecond and 500 bytes. Rust plugins have up to
-/// 3,000 parts, JavaScript plugins 20,000.
+/// The maximum number of parts (types, functions, instances) in a plugin after inlining. Each costs the compiler about
+/// a microsecond and 500 bytes. Rust plugins have up to 3,000 parts, JavaScript plugins 20,000.
 const PARTS_MAX: u64 = 200_000;
-/// A plugin's size is measured as a count of types, functions and instances. Each instance of a nested WebAssembly
-/// component adds this much to the count. So the limit [`PARTS_MAX`] allows about 1,000 instances.
+/// Each instance of a nested component counts as this many parts toward [`PARTS_MAX`], which thus allows about 1,000
+/// instances.
 const INSTANCE_PARTS: u64 = 200;
 /// The maximum number of modules and components nested in a plugin, at any depth. The compiler's memory use grows
-/// quadratically with this number, because the compiler lists all earlier definitions for each new definition.
+/// quadratically with this number.
 const NESTED_MAX: usize = 1_000;
 /// The maximum nesting depth of components, types and instances. Parsers recurse once per level.
 const DEPTH_MAX: usize = 100;
@@ -84,9 +83,8 @@ struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    /// Computes the size and nesting depth of a WebAssembly component-model type from its `members`, such as the fields
-    /// of a record. The size is one plus the members' sizes. `None` stands for a member without a type, which has size
-    /// 1 and depth 0.
+    /// Computes a type's size and nesting depth from its `members`, such as a record's fields. A member without a type
+    /// (`None`) counts as size 1.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
         let parts = members.iter().map(|member| member.map_or(1, |item| item.parts)).sum::<u64>() + 1;
         let depth = members.iter().flatten().map(|item| item.depth).max().unwrap_or(0) + 1;
@@ -102,24 +100,22 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The types, functions, instances, components and modules parsed so far in one scope. A scope is the body of a
-/// WebAssembly component, or the declaration of an instance type.
+/// The definitions parsed so far in one WebAssembly component or instance type.
 #[derive(Default)]
 struct Scope<'a> {
     types: Vec<Item<'a>>,
     functions: Vec<Item<'a>>,
     instances: Vec<Item<'a>>,
     components: Vec<&'a [u8]>,
-    /// For each core WebAssembly module, the number of its imports. The compiler resolves these imports again for each
-    /// instance of the module.
+    /// The number of imports of each core WebAssembly module. The compiler resolves them every time the module is
+    /// instantiated.
     modules: Vec<u64>,
     exports: BTreeMap<&'a str, Item<'a>>,
 }
 
-/// Estimates a component's size after inlining, by traversing the component as the compiler does.
+/// Estimates a component's size after inlining, by traversing it as the compiler does.
 ///
-/// A plugin may instantiate a nested component only in the scope that defines the nested component. A simple stack is
-/// therefore enough to track the enclosing scopes.
+/// A stack of scopes is enough, because a nested component may only be instantiated where it is defined.
 #[derive(Default)]
 struct Expansion<'a> {
     scope: Scope<'a>,
@@ -143,9 +139,8 @@ impl<'a> Expansion<'a> {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
-                    // The size estimate models the compiler's work, and the compiler scans a core WebAssembly module
-                    // once per instance of the enclosing component. So add one unit to the estimate per KiB of the
-                    // module.
+                    // Count one unit per KiB, because the compiler scans the module again for each instance of the
+                    // enclosing component.
                     self.spend((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
                     self.spend(imports)?;
@@ -212,8 +207,7 @@ impl<'a> Expansion<'a> {
         Ok(())
     }
 
-    /// Leaves the WebAssembly component or instance type that was being traversed, and returns to the enclosing scope.
-    /// Returns an `Item` that holds the exports of the scope that was left.
+    /// Leaves the current scope, and returns its exports as an `Item`.
     fn close(&mut self) -> Result<Item<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
         Item::instance(std::mem::replace(&mut self.scope, outer).exports)
@@ -251,14 +245,13 @@ impl<'a> Expansion<'a> {
     fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
-            // This component imports a core WebAssembly module, so the module's code is not here to measure. Assume the
-            // maximum size, so that a plugin that instantiates the module exceeds the size limit. A plugin that never
-            // instantiates it is rejected later, with a clear message, by the check of imports.
+            // An imported module can't be measured, so assume the maximum size. Instantiating it then exceeds the
+            // limit. An unused one is rejected later, by the import check.
             self.scope.modules.push(PARTS_MAX);
             return Ok(());
         }
-        // To estimate the compiler's work for this import, count the definitions in the item that the parent component
-        // passed for it, if any. That item may have more exports than the import's type declares.
+        // Prefer the item that the parent component passed for this import. It may be larger than the import's type
+        // declares.
         let item = match given.get(name.name) {
             Some(item) => item.clone(),
             None => self.declared(&ty)?,
@@ -393,8 +386,8 @@ impl<'a> Expansion<'a> {
     }
 }
 
-/// Builds the error for a plugin whose nested WebAssembly components pass each other a module, component or value. The
-/// sandbox can't estimate the size of such a plugin, so it rejects the plugin. No toolchain produces such plugins.
+/// Builds the error for a plugin that passes a module, component or value between its nested components. Such a
+/// plugin's size can't be estimated, and no toolchain produces one.
 fn passed_on_error(kind: Kind) -> Error {
     anyhow!("it passes a {} on: instantiate it where it is defined, and pass the instance on", kind.desc())
 }

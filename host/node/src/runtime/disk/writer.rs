@@ -25,8 +25,8 @@ const GROUP_JOBS_MAX: usize = 512;
 const GROUP_BYTES_MAX: usize = 8 << 20;
 /// How long the writer thread runs maintenance jobs before it goes back to committing writes.
 const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
-/// While clients are writing, the writer thread pauses maintenance after each batch of maintenance jobs. The pause is
-/// the batch's run time multiplied by this factor.
+/// While clients are writing, each batch of maintenance jobs is followed by a pause this many times as long as the
+/// batch.
 const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
@@ -85,11 +85,11 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
     }
 }
 
-/// Runs queued maintenance jobs in arrival order, but only for one time slice. Hundreds of jobs may be queued, and
-/// writes must not wait for all of them. Returns false if the writer thread must stop.
+/// Runs queued maintenance jobs for one time slice, so that a long queue can't stall writes. Returns false if the
+/// writer thread must stop.
 ///
-/// Writes and jobs are numbered in order of arrival, and `oldest` is the number of the oldest uncommitted write. Jobs
-/// that arrived after that write stay queued. This ensures that a flush job covers all earlier writes.
+/// A job never overtakes an earlier write, or a flush could miss that write. `oldest` is the arrival number of the
+/// oldest uncommitted write.
 fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
     while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
@@ -106,8 +106,8 @@ fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, ol
 /// Returns the size of the value that a disk job writes, in bytes. Zero if the job writes no value.
 fn value_bytes(job: &Job) -> usize {
     match job {
-        // A CRDT operation has not been applied yet, so the size of its result is unknown. Estimate it from the
-        // versions that the coordinator has read.
+        // The size of a CRDT after this operation is not known yet. Estimate it from the versions that the coordinator
+        // read.
         Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
@@ -115,8 +115,8 @@ fn value_bytes(job: &Job) -> usize {
     }
 }
 
-/// Estimates how many bytes of a key's stored record a write must rewrite. With siblings or merged values, this can far
-/// exceed the size of the written value. Returns zero if the key is not in the metadata cache.
+/// Estimates how many stored bytes a write must rewrite, such as the values of the key's siblings. Returns zero if the
+/// key is not in the metadata cache.
 fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
     if !policy.causal && policy.role == Role::Resolver {

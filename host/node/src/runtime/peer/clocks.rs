@@ -5,11 +5,8 @@ use mks_logic::cluster::LEVEL;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_proto::v1::{Frame, PeerMessage};
 
-/// How far the hybrid logical clock may be ahead of the wall clock and still be sent in a frame's `clock` field, in
-/// milliseconds.
-///
-/// Older releases read `clock` as the sender's wall time, so they would mistake a larger lead for clock skew. The limit
-/// is half of the clock skew that is allowed by default.
+/// Older releases read a frame's `clock` field as wall time, and would mistake a hybrid logical clock that is far ahead
+/// for clock skew. So the field may lead the wall clock by at most this many milliseconds, half the default skew limit.
 const NEAR_MS: u64 = 250;
 
 /// Builds a frame that carries `messages` to a peer, together with this node's hybrid logical clock and wall clock.

@@ -231,8 +231,7 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
             WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
         }
-        // `EarlierAttempt` means that an earlier attempt of a retried write may have been applied. Older releases can't
-        // decode that error, so encode it as a timeout error with the flag `earlier` set.
+        // Older releases can't decode `EarlierAttempt`, so send it as a timeout with the flag `earlier` set.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
             WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
@@ -331,15 +330,13 @@ const LIMITED_PARTS: [&str; 8] = [
     "the question",
 ];
 
-/// A peer's "too large" error names the oversized part of the request, such as "the value". The local error type needs
-/// that name as a `&'static str`, so this function looks it up among the known names. `String::leak` would waste
-/// memory.
+/// Converts a name from a peer's "too large" error, such as "the value", to a `&'static str`. It looks the name up,
+/// because `String::leak` would waste memory.
 fn limited_part(what: &str) -> &'static str {
     LIMITED_PARTS.into_iter().find(|known| *known == what).unwrap_or("a part of the request")
 }
 
-/// Maps wire numbers to the result formats of a range read or scan: a peer message carries an index into this array.
-/// The formats are values, full keys, distinct partition keys, a count and CRDT states.
+/// The result formats of a range read or scan. Peer messages encode a format as its index in this array.
 const SHOWS: [Show; 5] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States];
 
 fn wire_show(show: Show) -> u32 {

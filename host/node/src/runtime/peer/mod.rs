@@ -24,8 +24,7 @@ use std::time::Duration;
 
 /// The largest frame that a node accepts. A larger frame breaks the stream.
 const FRAME_BYTES_LIMIT: usize = 64 << 20;
-/// The space that a frame reserves for everything except the values of its last message. A frame is a batch of up to
-/// 256 messages to a peer. The reserved space covers:
+/// The space in a frame (a batch of up to 256 messages) that the last message's values can't use. It is reserved for:
 /// - Up to 1 MiB of values in the earlier messages.
 /// - The keys, causal contexts and dots of all messages. A message can have two keys of 16 KiB.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 20;

@@ -100,8 +100,8 @@ impl Peer for PeerService {
         let (metrics, events, stopping) =
             (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
         let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
-        // The peer sends its messages as the request stream of a bidirectional RPC. The RPC's response stream carries
-        // no data. By ending it, this node tells the peer that it has stopped reading.
+        // The response stream carries no data. This node ends it to tell the peer that it has stopped reading the
+        // peer's messages.
         let ended = stream::once(async move {
             let taken = async {
                 // Do not read the peer's frames until the event loop runs. Otherwise the frames would pile up on this

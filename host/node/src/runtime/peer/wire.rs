@@ -28,8 +28,8 @@ const CHANNELS_MAX: usize = 1_024;
 pub struct PeerWire {
     trust: Trust,
     channels: Mutex<BTreeMap<String, PeerChannel>>,
-    /// The listening socket of this node's peer port, used to detect addresses that lead back to this node. This weak
-    /// reference is valid only until the peer server starts.
+    /// This node's peer listener, for detecting addresses that lead back to this node. Only available until the peer
+    /// server starts.
     own_port: Weak<TcpListener>,
 }
 

@@ -97,8 +97,8 @@ impl Caller {
         guarded.boxed()
     }
 
-    /// Checks the user's rate limit before a scan or watch sends `items`. If the limit is exceeded, returns the time to
-    /// wait. Otherwise charges the items to the user and returns `None`.
+    /// Charges `items` to the user's rate limit before a scan or watch sends them. If the user is over the limit,
+    /// charges nothing and returns the time to wait.
     fn pause_before(&self, action: Action, keyspace: &str, items: &[Listed]) -> Result<Option<Duration>, Fault> {
         let state = self.state();
         let permit = self.permit(&state);

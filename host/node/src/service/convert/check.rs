@@ -55,8 +55,8 @@ impl<'a> Checker<'a> {
         Self { timeout, ..self }
     }
 
-    /// Returns a validator for a preliminary check of a request. That check is not audited and does not count towards
-    /// rate limits, because the request is checked again later.
+    /// Returns a validator that skips auditing and rate limits. Use it for an early check of a request that is
+    /// validated again later.
     pub(crate) fn preview(self) -> Self {
         Self { is_preview: true, permit: self.permit.filter(|permit| permit.enforces()), ..self }
     }

@@ -38,10 +38,10 @@ fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<Write
     }
 }
 
-/// Builds the response to a get.
+/// Converts the result of a get to its gRPC response.
 ///
 /// # Errors
-/// If the reply is an error, or [`Reason::NotFound`] if the key is absent.
+/// Passes on the error of the get. An absent key gives [`Reason::NotFound`].
 pub fn found(reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
     let session = signer.sign_session(&reply);
     match reply? {
@@ -65,10 +65,10 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
     }
 }
 
-/// Builds the response to an operation on a data type.
+/// Converts the result of a CRDT operation to its gRPC response.
 ///
 /// # Errors
-/// If the reply is an error.
+/// Passes on the error of the operation.
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
         Answer::Applied { written, acks, hints, reply } => Ok(apply_response(written, (acks, hints), reply)),
@@ -76,10 +76,10 @@ pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     }
 }
 
-/// Builds the response to a query of a data type.
+/// Converts the result of a CRDT read to its gRPC response.
 ///
 /// # Errors
-/// If the reply is an error, or [`Reason::NotFound`] if the key is absent.
+/// Passes on the error of the read. An absent key gives [`Reason::NotFound`].
 pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
     match reply? {
         Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer }),
@@ -121,8 +121,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
     SessionResult { id, result: Some(result), ..SessionResult::default() }
 }
 
-/// Builds the error result for an operation on a client's `Kv.Session` gRPC stream that was rejected before it reached
-/// the event loop.
+/// Builds the result of a session operation that was rejected before it reached the event loop.
 #[must_use]
 pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }

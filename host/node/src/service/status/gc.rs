@@ -8,13 +8,13 @@ use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::node::Undrained;
 use std::collections::BTreeMap;
 
-/// The node warns if tombstone GC is more than this many epochs behind. An epoch is a numbered period of cluster time.
-/// A new one starts on a periodic timer, and also at each configuration change.
+/// Warn if tombstone GC lags by more than this many epochs (numbered periods of cluster time).
 ///
-/// Some lag is normal. GC waits until every member has finished the writes that began in an epoch, and has delivered
-/// their hints. A member's report of this arrives two epochs later, or up to four after a restart.
+/// A lag of two to four epochs is normal: every member must first report that it has finished an epoch's writes and
+/// delivered its hints.
 ///
-/// Only the timer's epochs count as lag, because configuration changes can start many epochs within seconds.
+/// Only epochs started by the periodic timer count. Configuration changes also start epochs, sometimes many within
+/// seconds.
 const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
@@ -45,8 +45,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
     }
-    // A lag of up to two epochs (numbered cluster configurations) is normal, so do not report it. Members need that
-    // long to confirm that they have finished an epoch's writes and delivered its hints.
+    // A lag of up to two epochs is normal. Members need that long to confirm that an epoch's writes and hints are done.
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
@@ -93,8 +92,8 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     waits
 }
 
-/// Explains why this node is blocking tombstone GC. Every node must first finish the writes and deliver the hints from
-/// the given epoch (a numbered cluster configuration). Each node reports when it has done so.
+/// Explains why this node blocks tombstone GC, which waits for every node to finish an epoch's writes and deliver its
+/// hints.
 fn reason(Epoch(epoch): Epoch, why: Undrained) -> String {
     match why {
         Undrained::Off => "limits.tombstone_gc is off there".to_owned(),

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The most keyspaces that one warning lists.
 const NAMED_MAX: usize = 3;
 
-/// Returns the warnings about lost quorums. Until this node is ready, unreachable peers cause no warning here, because
-/// this node may still be connecting to them. A separate warning reports that this node is not ready.
+/// Returns the warnings about lost quorums. Unreachable peers are ignored until this node is ready, because it may
+/// still be connecting to them.
 pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
     let view = handle.view.load();
     let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));

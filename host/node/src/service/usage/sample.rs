@@ -16,18 +16,15 @@ use std::ops::ControlFlow;
 /// The read budget for sampling the store. Once the budget is spent, sampling stops at the end of the current hash
 /// bucket.
 pub(super) const BUDGET: Cost = Cost { records: 20_000, bytes: 64 << 20 };
-/// Sampling spends at most 1/`KEY_SHARE` of its read budget on one partition key. It then skips the remaining records
-/// of that key.
+/// One partition key may use at most 1/`KEY_SHARE` of a sample's read budget. The key's remaining records are skipped.
 const KEY_SHARE: u64 = 4;
-/// A keyspace size estimate counts as expensive if it reads at least 1/`COSTLY_SHARE` of the records or bytes that it
-/// may read. An expensive estimate is not recomputed for each usage request.
+/// A sample that used at least 1/`COSTLY_SHARE` of its read budget is too expensive to repeat for every usage request.
 const COSTLY_SHARE: u64 = 10;
-/// The keyspace size estimates count as too low if the storage engine reports more than this multiple of both the
-/// estimated records and the estimated bytes.
+/// Assume that sampling missed data if the storage engine's record and byte counts both exceed the estimates by more
+/// than this factor.
 const MISSED_FACTOR: u64 = 4;
 
-/// A number of records and bytes. Used both for how much a keyspace size estimate has read from the store, and for how
-/// much it may read.
+/// A number of records and bytes: a sample's read budget, or the part of it that is spent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     records: u64,
@@ -88,23 +85,21 @@ pub struct Estimate {
     pub cluster: Totals,
     /// Whether the sizes are exact, because this node has read every key of the keyspace.
     pub is_exact: bool,
-    /// Whether the keyspace's estimated size is too low, because some records of a partition key with very many records
-    /// were skipped.
+    /// Whether the estimate is too low, because sampling skipped part of a very large partition key.
     pub is_lower_bound: bool,
 }
 
 /// The keyspace sizes that were estimated from one sample of the store.
 #[derive(Debug)]
 pub struct Sample {
-    /// The size estimate of each keyspace. A keyspace is missing if the limit on records or bytes read was reached
-    /// before any of its partitions were sampled.
+    /// The size estimate of each keyspace. A keyspace is missing if the read budget ran out before sampling reached it.
     pub keyspaces: BTreeMap<KeyspaceId, Estimate>,
     /// Whether the storage engine reports far more data than the keyspace size estimates account for. This can happen
     /// if one partition key has many records, and none of them were sampled.
     pub has_missed_data: bool,
     /// The earliest expiry time among the values that were read, in Unix milliseconds.
     pub(super) next_expiry_ms: u64,
-    /// Whether computing these size estimates read so much of the store that later usage requests should reuse them.
+    /// Whether this sample was expensive enough that later usage requests should reuse it.
     pub(super) was_costly: bool,
 }
 
@@ -112,8 +107,8 @@ pub struct Sample {
 #[derive(Debug, Default)]
 struct Tally {
     totals: Totals,
-    /// The key and byte counts read under the first partition key that had too many records to read them all. They are
-    /// added to the keyspace's size estimate without extrapolation, because there may be no other such partition key.
+    /// The counts for the first partition key that was too large to read completely. They are not extrapolated, because
+    /// it may be the only such key.
     outlier: Option<Totals>,
     /// The number of hash buckets that were sampled for this keyspace.
     buckets: u64,
@@ -133,8 +128,7 @@ struct Run {
 enum Stop {
     /// The partition key that is being sampled has too many records, or too much data, to read completely.
     LargeKey,
-    /// The size estimate has read as many records or bytes as it may. The number is how many hash buckets it has read
-    /// in the partition where it stopped.
+    /// The read budget is spent. Holds the number of hash buckets read in the current partition.
     Spent(u64),
 }
 
@@ -147,8 +141,8 @@ struct Scan {
     run: Run,
     /// The hash bucket (a subrange of the partition) of the last record that was read.
     bucket: u16,
-    /// Whether the size estimate stopped reading in the middle of a hash bucket. It normally finishes the bucket, but
-    /// gives up at twice its limit on records or bytes read.
+    /// Whether sampling stopped in the middle of a hash bucket. That happens only when it has spent twice its read
+    /// budget.
     is_cut: bool,
 }
 
@@ -269,10 +263,10 @@ impl Scan {
         self.tallies.iter().filter(|(_, tally)| tally.buckets > 0).map(estimate).collect()
     }
 
-    /// Whether the storage engine reports far more records and bytes than an extrapolation from the sampled records
-    /// gives. Those records came from `read` of this node's `owned` hash buckets.
+    /// Whether the storage engine reports far more records and bytes than the sample suggests. The sample covered
+    /// `read` of this node's `owned` hash buckets.
     ///
-    /// Small differences are normal, because the engine's statistics include old versions and fixed overhead.
+    /// Small differences are normal, because the engine also counts old versions and fixed overhead.
     fn has_missed_data(&self, stats: &StoreStats, read: u64, owned: u64) -> bool {
         let limit = |count| scale(count, owned * MISSED_FACTOR, read);
         read < owned
@@ -296,8 +290,8 @@ pub(super) fn take(
     let mut owned: Vec<_> = state.partitions().map(|partition| (partition, held(partition))).collect();
     let partitions = owned.len() as u64;
     owned.retain(|(_, held)| !held.is_empty());
-    // The size estimate may run out of read budget, so read the partitions with the most keyspaces first. Otherwise it
-    // could miss a keyspace with a low replication factor, for which this node is a replica of only some partitions.
+    // Read the partitions with the most keyspaces first. Otherwise the read budget could run out before reaching a
+    // keyspace that only a few of them hold.
     owned.sort_by_key(|(_, held)| Reverse(held.len()));
     let mut scan = Scan::new(budget, wall_ms);
     let read = scan.partitions(store, &owned)?;

@@ -109,8 +109,8 @@ pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, M
     }
 }
 
-/// The number that represents each [`Age`] in messages to peers. An `Age` limits an anti-entropy digest to the records
-/// that were written in certain epochs. The numbers must never change.
+/// The wire encoding of each [`Age`], which selects the epochs that an anti-entropy digest covers. The numbers must
+/// never change.
 const AGES: [(Age, u32); 4] = [(Age::Closed, 1), (Age::Previous, 2), (Age::Open, 3), (Age::Any, 4)];
 
 fn range_to_wire(range: Range) -> wire::SyncRange {

@@ -12,8 +12,8 @@ use mks_proto::v1;
 const LIMIT_DEFAULT: u32 = 500;
 
 impl Checker<'_> {
-    /// Validates and authorizes a range delete. Returns the read request that lists the next page of keys to delete.
-    /// Also returns whether each delete needs a causal context.
+    /// Validates and authorizes a range delete. Returns a request that lists the next page of keys, and whether
+    /// deleting them needs causal contexts.
     pub(crate) fn delete_range(self, request: v1::DeleteRangeRequest) -> Result<(Request, bool), Fault> {
         let (_, keyspace) = self.key(OperationKind::Delete, request.key.clone())?;
         self.key(OperationKind::Range, request.key.clone())?;
