@@ -22,8 +22,8 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:storage-engine/e
 pub(crate) const FILES: Interface = Interface("my-key-store:storage-engine/files@0.1.0");
 /// The memory limit of one storage engine instance, in bytes.
 const MEMORY_BYTES: usize = 256 << 20;
-/// The maximum number of live instances of storage engine plugins. Each open store needs one instance. That includes a
-/// copy of the store, and a shadow store that is used to try out another engine.
+/// The maximum number of live instances of storage engine plugins. Each open store needs one, including a migration's
+/// target and a shadow (mirror) store.
 const INSTANCES_MAX: u32 = 8;
 /// The deadline for a storage engine plugin's `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);

@@ -45,9 +45,8 @@ const PROFILE: [(&str, &str); 6] = [
 const SIMD: &str = "-Ctarget-feature=+simd128";
 /// The WebAssembly linker for Debian's Rust toolchain, whose packages omit rustc's own linker.
 const DEBIAN_LINKER: &str = "/usr/bin/wasm-ld";
-/// A shell script that wraps rustc and removes the project's path from the compiled plugins. It adds
-/// `--remap-path-prefix`, whose value differs for each project. If cargo saw that flag, it would rebuild the standard
-/// library for each project.
+/// A rustc wrapper that keeps the project's path out of the compiled plugins. Passing `--remap-path-prefix` through
+/// cargo instead would rebuild the standard library for each project.
 const WRAPPER: &str = "#!/bin/sh\nexec \"$@\" \"--remap-path-prefix=$MKS_PLUGIN_DIRECTORY=/mks\"\n";
 
 /// A compiler that can build for WebAssembly.
@@ -164,8 +163,8 @@ impl Toolchain {
     }
 }
 
-/// Deletes the `.wasm` files of earlier builds from the shared target directory. Two projects can produce files with
-/// the same name, and cargo could take the other project's file as up to date.
+/// Deletes old `.wasm` files from the shared target directory. Otherwise cargo could reuse another project's file of
+/// the same name.
 fn remove_modules(target_dir: &Path) -> io::Result<()> {
     let files = fs::read_dir(target_dir.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
     let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));

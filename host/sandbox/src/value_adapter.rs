@@ -40,8 +40,7 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// and all reader threads.
 const WARM_MAX: usize = 8;
 
-/// The WebAssembly runtime, loader and deadlines needed to start storage adapters. A storage adapter is a plugin that
-/// selects the storage engine or encodes stored values.
+/// What a storage plugin (an engine or a value encoder) needs to start: the WebAssembly runtime, loader and deadlines.
 #[derive(Clone, Copy)]
 pub(crate) struct Adapters<'a> {
     pub(crate) engine: &'a SharedEngine,
@@ -238,14 +237,12 @@ impl ValueAdapter {
         AdaptError { adapter: self.name.clone(), reason }
     }
 
-    /// Counts stored values that name an encryption key or format which the adapter does not know. One such value is
-    /// probably a bit flip in the stored key id. Many such values suggest that a new version of the adapter changed its
-    /// format without renaming the format.
+    /// Counts stored values whose encryption key or format is unknown to the adapter. A single one is probably a bit
+    /// flip. Many suggest that an adapter upgrade changed the format but kept its name.
     fn found_foreign(&self, values: u64) {
         let before = self.foreign.fetch_add(values, Relaxed);
         let foreign = before + values;
-        // Log a warning only when the count of undecodable values reaches a power of two. Each read of such a value
-        // raises the count, until the value is repaired.
+        // Warn only when the count reaches a power of two, because every read of an undecodable value counts again.
         if foreign.checked_ilog2() > before.checked_ilog2() {
             tracing::warn!(adapter = self.name, foreign, "values name another key or form; they count as damaged");
         }

@@ -207,8 +207,8 @@ fn oversized_states_operations_and_lists_are_rejected() {
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();
-    // An encoded or-set starts with its causal context. Each number `n` in the range `items` becomes an element with
-    // the dot (`node`, `n`). So the context is a single range of counters, equal to `items`.
+    // First write the or-set's causal context. Element `n` has the dot (`node`, `n`), so the context is just the range
+    // `items`.
     out.number(1).number(node).number(1).number(1).number(items.start).number(items.end - items.start - 1);
     for item in items {
         out.bytes(format!("{item:06}").as_bytes()).number(1).number(node).number(1).number(item);
@@ -219,8 +219,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
     let (_home, sandbox) = sandbox();
-    // A circuit breaker disables slow or failing plugins, but built-in plugins are exempt. So install the built-in
-    // or-set as an uploaded plugin, to test that a large value does not trip the breaker.
+    // Test that a large value does not trip the circuit breaker for slow or failing plugins. Built-in plugins are
+    // exempt from it, so upload a copy of the or-set.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
     let apply = |states: &[Bytes], operation: &'static str| {
         sandbox.apply(set, (dot(1 << 40), Hlc(1)), states, &Bytes::from_static(operation.as_bytes()))

@@ -152,8 +152,7 @@ const ADAPTER: &Interface = &Interface {
 
 /// Wraps a core WebAssembly module in a component. The module's exports must be named `<interface>#<function>`.
 ///
-/// The component model requires that the types of an exported function are exported too, by name. To meet that rule,
-/// the wrapper passes the functions through an inner component, which exports them together with their types.
+/// A component must export its functions' types by name too. An inner component takes care of that.
 fn component(module: &str, name: &str, interface: &Interface) -> Vec<u8> {
     let each = |list: &[(&str, &str)], write: &dyn Fn(&str, &str) -> String| -> String {
         list.iter().map(|(name, what)| write(name, what)).collect()

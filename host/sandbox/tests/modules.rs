@@ -125,8 +125,8 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
 /// host function `$create` to create a file.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
-    // The functions of this stub plugin return a pointer to their result. Those that only need to succeed return 256:
-    // the memory there is all zeroes, which every result type reads as success with no data.
+    // Each stub function returns a pointer to its result. Address 256 holds only zeroes, which decode as an empty
+    // success.
     let engine = "my-key-store:storage-engine/engine@0.1.0";
     let batch = "(param i32)".repeat(12);
     let functions = format!(
@@ -167,9 +167,8 @@ fn plan(version: &str, sees: u8, engine_bytes: u8) -> String {
 pub(crate) fn value_adapter(pack: &str, unpack: &str) -> Vec<u8> {
     let params = "(param i32 i32) (param i32 i32 i32 i32) (param $values i32) (param $values_bytes i32)
         (param $ends i32) (param $rows i32) (param i32 i32) (result i32)";
-    // The `start` function of this handwritten test plugin returns a constant, stored at address 600 of its memory. The
-    // constant means: success, no state to keep, and no random bytes needed to encode a value. It points to the name of
-    // the plugin's value format, at address 640.
+    // Address 600 holds the fixed result of `start`: success, no state, and no need for random bytes. Address 640 holds
+    // the name of the value format.
     let functions = format!(
         r#"{plan}
         (data (i32.const 600) "\00\00\00\00\00\00\00\00\00\00\00\00\80\02\00\00\07\00\00\00\00\00\00\00")

@@ -41,8 +41,8 @@ impl Beacons {
     /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
     pub(crate) const FILE: &str = "floor";
 
-    /// Opens the file at `path`, which holds a sequence number that tells how far the store was synced. At startup, a
-    /// table with a lower number has lost writes. A missing or torn file counts as 0, which disables that check.
+    /// Opens the file that records how far the store was synced, which startup uses to detect lost writes. A missing or
+    /// torn file counts as 0, which disables that check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let mut stored = [0; FILE_BYTES];
@@ -75,8 +75,8 @@ impl Beacons {
         Ok(())
     }
 
-    /// Returns the next beacon number, and the changes that write it to every table. A beacon is a counter record: a
-    /// table with an outdated one at startup has lost writes. Call [`Self::mark_written`] after applying the changes.
+    /// Returns the number of the next beacon (a marker record that detects lost writes), and the changes that write it
+    /// to every table. Call [`Self::mark_written`] after applying them.
     pub(crate) fn next(&self) -> (u64, impl Iterator<Item = Change>) {
         let next = self.written.load(Ordering::Acquire) + 1;
         let value = Bytes::copy_from_slice(&next.to_le_bytes());
@@ -86,7 +86,7 @@ impl Beacons {
         (next, changes)
     }
 
-    /// Records that the engine has written `number` to the beacons, the per-table counters that reveal lost writes.
+    /// Records that beacon `number` has been written. A beacon is a marker record that detects lost writes.
     pub(crate) fn mark_written(&self, number: u64) {
         self.written.fetch_max(number, Ordering::AcqRel);
     }

@@ -200,8 +200,7 @@ impl Chain {
         let mut outcomes = vec![Unpacked::Whole; rows.len()];
         for adapter in self.0.iter().rev() {
             let found = adapter.unpack(rows).map_err(failed)?;
-            // Each decoding stage processes the whole batch, including values that an earlier stage failed on. Its
-            // results for those values mean nothing, so keep the first failure of each value.
+            // Keep each value's first failure. Later adapters still process that value, but their results mean nothing.
             for (outcome, found) in outcomes.iter_mut().zip(found) {
                 *outcome = if *outcome == Unpacked::Whole { found } else { *outcome };
             }
@@ -248,13 +247,13 @@ fn split(value: &[u8]) -> impl Iterator<Item = &[u8]> {
 #[derive(Default)]
 struct Calls {
     calls: Vec<Rows>,
-    /// Total unencoded size of the values that are collected for the next plugin call, in bytes.
+    /// Total bytes of the values in the next plugin call, measured before encoding.
     bytes: usize,
 }
 
 impl Calls {
-    /// Adds one value, split into `parts` that fit a plugin's memory, to the pending plugin calls that encode or decode
-    /// it. `bytes` is the value's length before encoding.
+    /// Queues the `parts` of one value for a plugin to encode or decode. `bytes` is the whole value's length before
+    /// encoding.
     fn add_parts<'a>(&mut self, table: Table, key: &[u8], parts: impl Iterator<Item = &'a [u8]>, bytes: usize) {
         let count = parts_of(bytes);
         for (i, part) in parts.enumerate() {
@@ -327,8 +326,8 @@ impl<'a> Stored<'a> {
 
     /// Joins the decoded parts of a value. Returns `None` if a part could not be decoded, or the total length is wrong.
     ///
-    /// A part with an unknown encryption key or format is treated as corrupt, not as a configuration error. The store
-    /// has already verified the configured key and format when it opened.
+    /// An unknown encryption key or format counts as corruption, because the configuration was verified when the store
+    /// opened.
     fn join<'p>(&self, unpacked: &mut impl Iterator<Item = (&'p [u8], Unpacked)>) -> Option<Vec<u8>> {
         let mut value = Vec::with_capacity(self.bytes.min(CALL_BYTES));
         let mut whole = true;

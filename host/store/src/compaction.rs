@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// A compaction scans the live entries to estimate its output size. It applies its rate limit each time it has read
-/// this many bytes.
+/// Bytes that a compaction scans between checks of its rate limit, while it estimates its output size.
 const SCAN_STEP_BYTES: u64 = 1 << 20;
 
 /// Upper estimate of the bytes that an SSTable stores for an entry besides its key and value.
@@ -57,8 +56,7 @@ impl Closing {
 pub(crate) struct Plan {
     /// The tables to rewrite without their deleted data.
     pub(crate) tables: Vec<Table>,
-    /// The compaction also discards the journal (write-ahead log) and starts a new one, if the journal has at least
-    /// this many bytes. `None`: always keep the journal.
+    /// Also discard the journal (write-ahead log) if it has at least this many bytes. `None`: always keep it.
     pub(crate) journal_bytes_min: Option<u64>,
 }
 

@@ -54,8 +54,7 @@ struct Shared {
     /// backlog, stored as the bits of an `f64`.
     records: AtomicU64,
     pressure: AtomicU64,
-    /// True while a compaction is calling the plugin's maintenance function. The background thread that normally calls
-    /// that function pauses meanwhile.
+    /// True while a compaction drives the plugin's maintenance. Background maintenance pauses meanwhile.
     is_compacting: AtomicBool,
     closing: Closing,
 }
@@ -96,8 +95,8 @@ impl Component {
 
     /// Makes the storage engine plugin compact as if the disk were nearly full, so that it frees all the space it can.
     fn maintain_urgently(&self, compaction: &Compaction) -> Result<(), StoreError> {
-        // While clients keep overwriting keys, a storage engine plugin never runs out of data to compact. So limit the
-        // number of compaction steps to what two passes over all of its files need.
+        // Under constant writes, there is always more to compact. So stop after enough steps for two passes over the
+        // files.
         let files = fs::read_dir(&self.directory).map_or(0, Iterator::count) as u64;
         for _ in 0..2 * (self.disk_bytes() / MAINTAIN_BYTES + files + 1) {
             let is_exhausted = compaction.space.level() == FreeSpace::Exhausted;

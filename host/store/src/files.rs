@@ -120,7 +120,7 @@ pub(crate) enum LockOutcome {
 impl Lock {
     /// Locks the file at `path`, and retries for [`LOCK_TIMEOUT`].
     ///
-    /// The retries cover a holder that was just killed, and a descriptor that a forked child keeps until its `exec`.
+    /// The lock may linger briefly in a process that was just killed, or in a forked child before its `exec`.
     pub(crate) fn take(path: &Path) -> io::Result<LockOutcome> {
         let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let begun = Instant::now();

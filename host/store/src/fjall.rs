@@ -50,16 +50,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use write_back::{PacingFilter, WriteBack};
 
-/// When fjall's full journals total this many bytes, fjall flushes all keyspaces so that it can delete the journals.
-/// The value is the size of one journal, and the lowest that fjall accepts. Startup then usually replays only one
-/// journal, and that replay is most of the startup time.
+/// The total size of full journals at which fjall flushes in order to delete them. It is the lowest that fjall accepts
+/// (one journal), because replaying journals dominates startup time.
 const JOURNALS_BYTES_MAX: u64 = 64 << 20;
 
 /// Minimum number of fjall's worker threads.
 ///
-/// fjall's first worker never runs a compaction, and puts it back in the queue instead. If all other workers are busy,
-/// the first worker repeats this in a loop and uses a whole core. With two workers, that happens during every long
-/// compaction. With four workers, it is rare.
+/// fjall's first worker requeues compactions instead of running them, so it spins while all other workers are busy.
+/// With two workers, that happens during every long compaction. With four, it is rare.
 const WORKERS_MIN: usize = 4;
 
 /// Size of fjall's cache of file descriptors. An evicted file is reopened when it is read.
@@ -68,9 +66,8 @@ const FILES_MAX: usize = 512;
 /// Upper limit of the target size of a table file (SSTable), bytes.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// The number of SSTables for which compactions need free disk space, because they write their output before they
-/// delete their input. Three compactions can run at once. The one on level 0 writes about 6 files, and the other two
-/// about 9 each.
+/// How many SSTables' worth of free disk space compactions need for their output. Three can run at once, and they write
+/// about 6, 9 and 9 files.
 const COMPACTED_TABLES: u64 = 24;
 
 /// Flush backlog, in memtables, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself blocks
@@ -237,8 +234,8 @@ impl Fjall {
     }
 }
 
-/// Target size of an SSTable in bytes: two memtables, up to a limit. Level 1 holds 4 SSTables, about as much data as a
-/// compaction of level 0 brings in. That compaction also rewrites level 1, so its write amplification is about 2.
+/// Target size of an SSTable in bytes: two memtables, up to a limit. Level 1 (4 SSTables) is then about as large as
+/// level 0, so merging them has a write amplification of about 2.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
@@ -364,9 +361,8 @@ impl Engine for Fjall {
         // To make earlier commits durable, an fsync of fjall's journal is enough. Each commit has already written its
         // journal entry to the operating system.
         self.journal_sync.sync()?;
-        // Call `persist` only to learn whether one of fjall's worker threads has failed; it has nothing left to write.
-        // A worker's fsync of a different journal file may have failed. Known limit: this misses a failure that the
-        // worker has not recorded yet.
+        // `persist` has nothing left to write, but it reveals whether a fjall worker failed to sync another journal
+        // file. It misses a failure that the worker has not recorded yet.
         self.database
             .persist(PersistMode::Buffer)
             .map_err(|e| StoreError::Fatal(format!("fjall could not sync its journal: {e:?}")))

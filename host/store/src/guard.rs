@@ -61,9 +61,9 @@ pub(crate) struct Guard {
 
 /// Whether the store is healthy, read-only or stopped.
 ///
-/// After a failed write or fsync, the contents of the disk are unknown, so the store accepts no further writes. If the
-/// write failed because the disk was full, the store keeps serving reads until space is free again. It then stops,
-/// because only a restart can make it writable.
+/// A failed write or fsync stops the store, because the disk's contents are then unknown. The exception is a write to a
+/// full disk: the store becomes read-only. Once space is free it stops too, because only a restart can make it
+/// writable.
 #[derive(Debug, Default)]
 struct Health {
     /// Why the store has stopped.
@@ -252,8 +252,8 @@ impl Guard {
         Ok(())
     }
 
-    /// Syncs the store at shutdown. First advances the counter in each table (the beacon) that the next startup checks
-    /// to detect lost writes. Does nothing if no batch was written since the store was opened.
+    /// Syncs the store at shutdown, with a final marker record that lets the next startup detect lost writes. Does
+    /// nothing if there were no writes since the store was opened.
     fn close(&self) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let batches = self.written.load(Ordering::Acquire);

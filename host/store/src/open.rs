@@ -129,8 +129,8 @@ fn adapted(store: Guard, chain: Chain) -> Arc<dyn Store> {
 /// If the directory can't be read, or its marker file is invalid.
 pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
     let home = StoreDirectory { directory };
-    // A crash during a migration can leave no `live/` directory. In that case, read the old store, which the migration
-    // moved to `replaced/`. It is the only store that is certain to be complete.
+    // A crash during a migration can leave no `live/`. Then read the old store in `replaced/`, which is certain to be
+    // complete.
     for store in [home.live(), home.replaced()] {
         if home.exists(&store)? {
             return Marker::read(&home, &store).map(|marker| Some(marker.stack));

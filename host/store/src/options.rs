@@ -17,8 +17,8 @@ pub enum Engine {
     RocksDb,
     /// An in-memory sorted map without persistence, for tests and benchmarks.
     Memory,
-    /// An engine that runs as a WebAssembly plugin, identified by its name. The name is a `&&str`, which takes one word
-    /// instead of two. That keeps error types small if they contain an `Engine`.
+    /// An engine that runs as a WebAssembly plugin, identified by its name. `&&str` is half the size of `&str`, which
+    /// keeps error types that contain an `Engine` small.
     Component(&'static &'static str),
 }
 
@@ -160,11 +160,10 @@ pub struct Options {
 /// Options of a shadow engine, which receives every batch and is compared with the primary engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowOptions {
-    /// Options of the second engine, which keeps a copy of the store. [`Engine::Memory`] is not supported, because it
-    /// persists nothing.
+    /// Options of the shadow (mirror) engine. [`Engine::Memory`] is not supported, because it persists nothing.
     ///
-    /// The fields `directory`, `reserve_bytes` and `shadow` of these options are ignored. The copy lives inside the
-    /// main store's directory. It leaves twice as much disk space free as the main store does.
+    /// `directory`, `reserve_bytes` and `shadow` are ignored. The shadow lives inside the primary's directory, and
+    /// leaves twice as much disk space free.
     pub engine: Options,
     /// Maximum bytes of writes queued for the shadow (mirror) engine. If the queue overflows, the shadow engine stops.
     /// An empty queue accepts a batch of any size.

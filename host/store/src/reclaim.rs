@@ -23,16 +23,16 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval at which the amount of deleted data is checked while disk space is low.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
-/// The pause before a failed compaction is retried. A full disk shortens the pause, because space is then urgent. The
-/// pause also ends if the amount of deleted data has grown by a quarter (at least 1 MiB) since the failed attempt.
+/// The pause before a failed compaction is retried. It ends early if the disk is full, or if the deleted data grows by
+/// a quarter (at least 1 MiB).
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A table is compacted when a quarter of it is deleted data. So freeing one byte rewrites at most three live bytes.
 const SHARE: u64 = 4;
 /// While disk space is low, a table is compacted when 1/`SHARE_LOW` of it is deleted data.
 const SHARE_LOW: u64 = 16;
-/// The pause between compactions on a full disk, as a multiple of the previous compaction's duration. It applies to
-/// compactions that free very little, which only run when the disk is full.
+/// On a full disk, even compactions that free very little may run. Each first waits this many times as long as the
+/// previous one took.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
 /// Minimum bytes of deleted data that justify a compaction.
@@ -41,11 +41,11 @@ const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// scans.
 const TOMBSTONES_MIN: u64 = 1_000;
 
-/// If no compaction is due for this long, the store assumes that a burst of deletes is over. It then makes the engine
-/// start a new journal, because the old one may still hold deleted data.
+/// After this long with no compaction due, a burst of deletes is assumed to be over. The engine's journal is then
+/// replaced, because it may still hold deleted data.
 const QUIET_AFTER: Duration = Duration::from_secs(20);
-/// The minimum size of a journal (write-ahead log) that is discarded automatically to free its space. A smaller one is
-/// not worth the cost: fjall only starts a new journal at 64 MB, so the old one must be padded to that size.
+/// Smaller journals (write-ahead logs) are not worth discarding to free space, because fjall's journal must first be
+/// padded to 64 MB.
 const JOURNAL_BYTES_MIN: u64 = 8 << 20;
 
 /// The handle to the thread that compacts one engine. Dropping it abandons a running compaction and joins the thread.
@@ -165,7 +165,7 @@ impl Garbage {
 #[derive(Default)]
 struct Previous {
     took: Duration,
-    /// If the last compaction failed, the bytes of deleted data at its start. `None` otherwise.
+    /// How many bytes of deleted data were waiting when the compaction began. Set only if it failed.
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
@@ -226,9 +226,8 @@ impl Worker {
         garbage
     }
 
-    /// Creates the next compaction and records it as running. A manually requested compaction takes priority, and
-    /// covers the whole store. Otherwise uses `due`, the plan for an automatic compaction. Returns `None` if there is
-    /// neither.
+    /// Creates the next compaction, if any, and records it as running. A manual request to compact the whole store
+    /// takes priority over the automatic plan `due`.
     fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
         let mut state = lock(&self.shared.state);
         let plan = match std::mem::take(&mut state.is_requested) {

@@ -92,8 +92,8 @@ impl Rocks {
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
     }
 
-    /// Returns the most bytes that a compaction can write when it reads `input_bytes` of `table`. If `input_bytes`
-    /// exceeds the available disk space, this scans the table to measure how much data is live.
+    /// Returns an upper bound on the output of compacting `input_bytes` of `table`. If the whole input would not fit on
+    /// the disk, scans the table for a tighter bound.
     ///
     /// # Errors
     /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
@@ -232,9 +232,8 @@ fn check_space(compaction: &Compaction) -> Result<(), StoreError> {
 }
 
 fn database_options(options: &Options, mode: OpenMode) -> rocksdb::Options {
-    // RocksDB does not notice by default that a WAL file was truncated between two records. It would skip the lost
-    // records and replay the next WAL file. `track_and_verify_wals` detects this, by recording in each file where the
-    // previous file ended.
+    // By default, RocksDB silently skips the lost records of a WAL file that was cut between two records.
+    // `track_and_verify_wals` detects that.
     let mut database = rocksdb::Options::default()
         .get_options_from_string("track_and_verify_wals=true")
         .expect("RocksDB has had this option since 9.11");
@@ -263,9 +262,8 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_bloom_filter(10.0, false);
-    // Keep index and filter blocks in the block cache, so that memory use does not grow with the number of files.
-    // Partition these blocks, so that a read loads only a small part. Unpartitioned, they take 1 MB per file, and those
-    // of a large store would not fit in the cache.
+    // Keep index and filter blocks in the block cache, to bound memory use. At 1 MB per file they may not all fit, so
+    // partition them: a read then loads only a small part.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);

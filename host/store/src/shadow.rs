@@ -1,14 +1,11 @@
 //! Mirrors all writes to a second (shadow) engine and compares the two, so operators can try an engine under real load.
 //!
-//! Writes are mirrored after compression or encryption, so both engines get identical bytes. The shadow serves no
-//! reads. Writers never wait for it, so a slow shadow does not slow down the node. Each write batch goes into a bounded
-//! queue, and the shadow's thread (`follow`) applies it. If the queue overflows or an error occurs, the shadow has
-//! missed a batch and stops. At the next start, a new shadow is filled from the primary.
+//! The shadow gets the same bytes as the primary, and serves no reads. Writers never wait for it: their batches go into
+//! a bounded queue. After an overflow or an error, the shadow stops until the next start.
 //!
-//! A clean shutdown syncs the shadow, and then writes a file called the *mark*. The mark holds a sequence number that
-//! identifies the primary's final state (see `beacons`). It tells the next start that both engines have the same data,
-//! and is deleted before the first write. A killed process leaves no mark and loses its queued batches. The shadow is
-//! then filled again, so that the lost batches do not look like a bug in the engine.
+//! A shadow that missed writes would look like a buggy engine. So each start refills it from the primary, unless a file
+//! called the *mark* shows that both are in sync. Only a clean shutdown writes the mark, and it is deleted before the
+//! next write.
 
 mod follow;
 
@@ -39,8 +36,8 @@ const MARK: &str = "even";
 /// How long a closing store waits for the shadow (mirror) engine to apply its queued writes.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// When its queue is empty, the shadow engine's thread first sleeps this long, and only then waits on the condition
-/// variable. Writers need not wake the thread during that sleep, which makes most writes cheaper.
+/// How long the shadow engine's thread sleeps on an empty queue before it blocks. Writers need not wake it during that
+/// time, which makes most writes cheaper.
 const IDLE_SLEEP: Duration = Duration::from_millis(2);
 
 /// Maximum number of differences between the primary and shadow engines that are listed. The rest are only counted.
@@ -94,8 +91,8 @@ pub(crate) fn prepare(
     }))
 }
 
-/// Reads the file which records that the shadow (mirror) engine was in sync at the last shutdown. Returns the number of
-/// the primary's last marker record (beacon) at that time, or `None` if the file is missing or invalid.
+/// Returns the sequence number at which the shadow (mirror) engine matched the primary at the last shutdown. `None` if
+/// the file that records it is missing or invalid.
 pub(crate) fn mark(home: &StoreDirectory<'_>) -> Result<Option<u64>, OpenError> {
     match fs::read_to_string(home.shadow().join(MARK)) {
         Ok(text) => Ok(text.parse().ok()),
@@ -130,8 +127,8 @@ pub(crate) struct Shadow {
 }
 
 impl Shadow {
-    /// Starts the thread that mirrors writes to the shadow engine. The thread holds `write_lock` while it takes a
-    /// snapshot of `store`, so that it knows which queued batches the snapshot contains.
+    /// Starts the thread that mirrors writes to the shadow engine. It briefly takes `write_lock` to compare both
+    /// engines at the same point in the write sequence.
     pub(crate) fn start(setup: ShadowSetup, store: Arc<dyn Engine>, write_lock: Arc<Mutex<WriterState>>) -> Self {
         let shared = Arc::new(Shared::new(setup.options.engine.engine.name(), setup.options.queue_bytes_max));
         let thread = thread::Builder::new().name("shadow".into()).spawn({
@@ -170,9 +167,8 @@ impl Shadow {
         }
     }
 
-    /// Applies the queued writes to the store's copy, and joins the copying thread. `beacon` is a sequence number that
-    /// identifies the store's final state, or `None` after an unclean close. A complete copy saves that number, which
-    /// tells the next start that the copy is current and can be reused.
+    /// Applies the queued writes to the shadow engine, and joins its thread. `beacon` identifies the primary's final
+    /// state, so that the next start can reuse an up-to-date shadow. It is `None` after an unclean close.
     pub(crate) fn close(self, beacon: Option<u64>) {
         lock(&self.shared.queue).closing = Some(Closing { beacon, until: Instant::now() + DRAIN_MAX });
         self.shared.more.notify_one();
@@ -227,8 +223,7 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     is_active: AtomicBool,
-    /// Number of bytes of newly deleted data, as reported through `note_garbage`. The count waits here until it is
-    /// passed on to the compaction of the store's copy.
+    /// Bytes of deleted data that have not yet been reported to the shadow engine's compactor.
     garbage_bytes: AtomicU64,
     is_compaction_requested: AtomicBool,
     stats: Mutex<ShadowStats>,
@@ -239,7 +234,7 @@ enum Next {
     Apply(Batch, u64),
     /// No writes are queued, and it is time to backfill or compare the next key range.
     Due,
-    /// Tells the thread to close the store's copy and exit: the store has closed, and the copy has all its writes.
+    /// The primary has closed and all its writes are mirrored, so the thread can close the shadow engine and exit.
     Close(Option<u64>),
     Ended,
 }

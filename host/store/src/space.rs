@@ -15,9 +15,8 @@ const CHECK_EVERY_MS: u64 = 250;
 /// The priority of a write on a nearly full disk. It decides how much of the reserved free space the write may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SpaceClass {
-    /// Writes to the Raft log and the node's metadata. They are small, and a node can't start without them. They may
-    /// use all but 1/64 of the reserved disk space. That rest keeps the disk from filling up in the middle of a write,
-    /// after which the engine would reject all writes.
+    /// Small writes that a node needs to start: the Raft log and its metadata. They may use all but 1/64 of the disk
+    /// reserve. That margin is needed because an engine that runs out of space rejects all further writes.
     Essential,
     /// Writes that are needed to free space, such as deletes, dropping a moved partition or purging tombstones. They
     /// may use half of the reserved disk space.
@@ -107,9 +106,8 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // Deletes may use half of the reserved disk space, and a compaction then needs more of it to free their
-            // data. `Exhausted` would stop that compaction. So its threshold is well below half: an eighth of the
-            // reserve.
+            // `Exhausted` stops compactions, so its threshold must be low. Deletes may use up half of the disk reserve,
+            // and a compaction must still be able to run after them.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

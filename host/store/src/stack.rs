@@ -45,7 +45,7 @@ impl fmt::Debug for Adapters {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stack {
     pub engine: Engine,
-    /// The name of each adapter's value format ([`Adapt::form`]), in the order in which a write passes the adapters.
+    /// The value format of each adapter (such as compression or encryption), in the order in which they encode a value.
     pub forms: Box<[String]>,
 }
 

@@ -71,8 +71,8 @@ pub struct TableDigest {
     pub digest: u64,
 }
 
-/// Recovers from a crash during the directory renames that end a migration to another storage engine or value encoding.
-/// Restores the old store if it matches the configuration (`asked`). Otherwise activates the new store.
+/// Recovers from a crash while a migration was swapping the old and new stores. Restores the old store if it matches
+/// the configuration (`asked`), and otherwise activates the new one.
 pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.exists(&replaced)? {
@@ -81,8 +81,8 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     let is_reverted = Marker::read(home, &replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
-        // Undo the migration: move the new store from `live/` to the scratch directory `building/`, to be deleted
-        // later. Clearing `building/` first is safe, because it holds neither the old store nor the new one.
+        // Undo the migration: move the new store to the scratch directory, to be deleted later. That directory holds
+        // neither store, so it is safe to clear first.
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
@@ -104,8 +104,8 @@ pub(crate) fn log_replaced_store(home: &StoreDirectory<'_>) {
 pub(crate) fn remove_old_stores(home: &StoreDirectory<'_>) -> Result<(), OpenError> {
     remove_building(home)?;
     if home.exists(&home.replaced())? {
-        // Rename the pre-migration store from `replaced/` to the scratch directory `building/`, and delete it there.
-        // Crash recovery may restore `replaced/`, so that directory must never be half deleted.
+        // Crash recovery may restore `replaced/`, so it must never be half deleted. Rename it to the scratch directory
+        // first, and delete it there.
         home.rename(&home.replaced(), &home.building())?;
         remove_building(home)?;
     }
@@ -144,8 +144,8 @@ pub(crate) fn swap(
     // Delete the copy of the store that an earlier migration attempt may have left, to free its space.
     remove_building(home)?;
     let (engine, _) = home.start(&home.live(), marker, options).inspect_err(|_| log_replaced_store(home))?;
-    // This migration needs the directories `building/` and `replaced/`, so delete what an earlier migration left there.
-    // Those copies are no longer needed, because the current store has opened successfully.
+    // The current store has opened, so the leftovers of an earlier migration can go. This migration needs their
+    // directories.
     remove_old_stores(home)?;
     let (needed, reserve) = (engine.disk_bytes(), reserve(options));
     let space = SpaceMonitor::new(home.directory.to_owned(), reserve);

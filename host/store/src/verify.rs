@@ -105,8 +105,8 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
     Ok(verified)
 }
 
-/// Opens the current store in `home`. Returns the opened engine, the recorded engine name and adapter formats, and the
-/// number of the last beacon (a marker record that detects lost writes).
+/// Opens the current store in `home`. Returns its engine, its recorded configuration, and a sequence number that tells
+/// how far it was synced.
 fn start(home: &StoreDirectory<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
     let marker = Marker::read(home, &home.live())?;
     if !options.has(marker.stack.engine) {

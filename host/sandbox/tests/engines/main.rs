@@ -71,8 +71,8 @@ fn small(engine: Engine, directory: &Path) -> Options {
     }
 }
 
-/// Tests that the engine frees the space of overwritten data when the disk is full. Live data takes more than half of
-/// the disk here. So the disk fills up before the share of garbage is high enough for a normal compaction.
+/// Tests that a full disk makes the engine free overwritten data, even if there is too little of it to trigger a normal
+/// compaction. Live data takes more than half of the disk here.
 #[test]
 fn a_disk_full_of_overwritten_data_accepts_writes_again() {
     const KEYS: u64 = 35;

@@ -187,9 +187,8 @@ impl Files for Directory {
         let length = opened.length.load(Ordering::Relaxed);
         let written = opened.file.write_all_at(bytes, length);
         if let Err(e) = written {
-            // The failed write may have appended some bytes, so truncate the file to its previous length. That can fail
-            // too, so first store the file's real length in the cache. Otherwise a later truncation by the plugin would
-            // look unnecessary and be skipped.
+            // Truncate away any bytes that the failed write appended. Cache the real length first, so that if
+            // truncating fails, the plugin's retry is not skipped as unnecessary.
             let left = opened.file.metadata().map_or(length + bytes.len() as u64, |metadata| metadata.len());
             opened.length.store(left, Ordering::Relaxed);
             opened.file.set_len(length).map_err(|e| file_error("cut", name, &e))?;
@@ -234,9 +233,8 @@ impl Files for Directory {
     fn sync(&self, name: &str) -> Result<(), FileError> {
         let opened = self.opened(name)?;
         self.sync_one(name, &opened.file)?;
-        // Remove the file from the list of unsynced files. This is safe, because the plugin can't write while it waits
-        // for the sync. The list keeps its files open, so a stale entry would hold disk space if the file is deleted
-        // later.
+        // Take the file off the unsynced list, which would keep it open and hold its space even after deletion. No
+        // write can have followed the sync, because the plugin is waiting for this call.
         lock(&self.state).unsynced.retain(|known| !Arc::ptr_eq(known, &opened));
         Ok(())
     }
@@ -298,8 +296,8 @@ mod tests {
         let (home, files) = directory();
         files.create("a.log").unwrap();
         files.append("a.log", b"one").unwrap();
-        // Simulate a partial write: add bytes to the file without updating the length that `files` has cached. Also
-        // replace the cached file handle with a read-only one, so that both appending and truncating fail.
+        // Simulate a partial write: the file is longer than its cached length. The read-only handle makes both
+        // appending and truncating fail.
         fs::write(home.path().join("a.log"), "one and").unwrap();
         let file = File::open(home.path().join("a.log")).unwrap();
         let broken = Used { file: Arc::new(Opened { file, length: AtomicU64::new(3) }), last: 0 };

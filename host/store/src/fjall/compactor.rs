@@ -13,8 +13,7 @@ use std::time::Duration;
 
 /// Sorted runs in level 0 at which fjall compacts.
 const RUNS: usize = 4;
-/// Level 0 is normally merged into a deeper level, which a long compaction may keep busy. In that case, level 0 is
-/// merged into level 1 instead, once it has this many sorted runs.
+/// Sorted runs at which level 0 is merged into level 1, if a long compaction keeps its usual, deeper target level busy.
 const RUNS_DIVERTED: usize = 6;
 /// Interval at which level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
@@ -22,8 +21,8 @@ const IDLE_PERIOD: Duration = Duration::from_millis(250);
 
 /// Runs overdue compactions until the sender of `stopped` is dropped, or a compaction fails.
 ///
-/// A failed compaction stops the store. fjall may already have switched to a new manifest on disk, and the next flush
-/// would overwrite that manifest.
+/// A failure must stop the store. The compaction may already have put a new manifest in use on disk, which the next
+/// flush would overwrite.
 pub(super) fn run(
     database: &Database,
     keyspaces: &[Keyspace],

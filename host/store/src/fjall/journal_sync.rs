@@ -102,9 +102,8 @@ fn write_back(directory: &Path) -> io::Result<()> {
     open(&newest)?.map_or(Ok(()), |journal| journal.sync_data())
 }
 
-/// Points `newest` at the newest journal file. If fjall has started a new journal, this first syncs the old file in
-/// `newest`, although fjall has synced it too. Linux reports a write error once per file descriptor, so closing ours
-/// without an fsync could hide an error.
+/// Points `newest` at the newest journal file. Syncs the previous file before closing it, so that a write error pending
+/// on our descriptor is not lost.
 fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
     let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
     if newest.as_ref().is_some_and(|(known, _)| *known == path) {

@@ -37,8 +37,7 @@ pub(super) struct Maintenance {
     begun: AtomicU64,
     /// All files that fjall deleted before this time have had their disk space freed.
     trash_emptied: Arc<Mutex<Instant>>,
-    /// Counts the running merges that free the space of deleted data. Each merge holds a clone of this `Arc`, so the
-    /// reference count is the counter.
+    /// The reference count tracks how many space-freeing merges are running: each holds a clone.
     merges: Arc<()>,
     /// Dropping these senders stops the threads. They are `None` only during `drop`.
     trash: Option<Sender<TrashTask>>,
@@ -74,8 +73,8 @@ impl Maintenance {
         Ok(Self { keyspaces, begun: AtomicU64::new(0), trash_emptied, merges, trash, wake, running, threads })
     }
 
-    /// Asks a background thread to free the space of files that fjall has deleted. They still use space, because that
-    /// thread holds them open. Pass the result to [`Self::has_emptied_trash_since`] to check for completion.
+    /// Asks the background thread to free the space of deleted fjall files, which it still holds open. Pass the result
+    /// to [`Self::has_emptied_trash_since`] to check for completion.
     pub(super) fn collect_trash(&self) -> Instant {
         let now = Instant::now();
         let _ = self.trash.as_ref().map(|trash| trash.send(TrashTask::Collect));
@@ -112,10 +111,8 @@ impl Drop for Maintenance {
     }
 }
 
-/// Watches for new SSTables, and writes them from the page cache to disk as they grow. Also reports each new file to
-/// the cleanup thread, which frees the file's space gradually after fjall deletes it.
-///
-/// `next` holds, for each keyspace, the id of the next SSTable to look for.
+/// Writes new SSTables from the page cache to disk as they grow, and reports them to the cleanup thread. `next` holds
+/// each keyspace's next expected SSTable id.
 fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Receiver<()>, hold: &Sender<TrashTask>) {
     let mut period = IDLE_PERIOD;
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
@@ -143,8 +140,8 @@ fn empty_trash(directory: &Path, tasks: &Receiver<TrashTask>, emptied: &Mutex<In
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         if is_requested || collected.elapsed() >= IDLE_PERIOD {
-            // fjall assigns an id to a new SSTable shortly before it creates the file. So after seeing a new id, wait
-            // for one polling interval before opening the file.
+            // Wait one polling interval before opening a new SSTable, because fjall assigns its id before it creates
+            // the file.
             new.extract_if(.., |(seen, _)| *seen < collected).for_each(|(_, path)| trash.hold(&path));
             journal::list(directory).into_iter().flatten().for_each(|(_, path)| trash.hold(&path));
             collected = Instant::now();

@@ -26,8 +26,8 @@ const MAJOR_OUTPUT_MAX: u64 = 2;
 /// Maximum number of small files that a level is split into. With more files, fjall takes too long to choose a merge.
 const PIECES_MAX: u64 = 256;
 
-/// Maximum number of files in an LSM level that `split` rewrites into smaller files. `split` moves them to level 0 and
-/// flushes one more file there. Level 0 must stay below four files, at which fjall would start its own compaction.
+/// `split` handles only LSM levels with at most this many files. It puts them in level 0 with one extra file, and four
+/// files there would trigger fjall's own compaction.
 const SPLIT_FILES_MAX: usize = 2;
 
 /// The key for dummy writes, which advance fjall's sequence number or fill up its journal. Scans never return this key.
@@ -39,8 +39,7 @@ const JOURNAL_BYTES: u64 = 64_000_000;
 
 /// Interval at which a compaction checks whether a flush, or another compaction, has ended.
 const POLL: Duration = Duration::from_millis(5);
-/// Interval at which a compaction checks whether the snapshots that pin obsolete files are closed. Each check costs a
-/// memtable flush.
+/// How often a compaction checks whether snapshots still pin obsolete files. Each check costs a memtable flush.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(500);
 /// How long a compaction waits for old snapshots, or for fjall's own compactions, before it fails.
 const WAIT_MAX: Duration = Duration::from_secs(120);
@@ -80,9 +79,8 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Predicts which files fjall picks to merge part of LSM level `number` into the next level. Each candidate is a run of
-/// adjacent files in the next level, plus the files of level `number` within that run's key range. Returns the
-/// candidate with the fewest bytes.
+/// Predicts which files fjall picks to merge part of LSM level `number` into the next level. It picks the merge with
+/// the fewest input bytes.
 fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
     let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {
@@ -103,17 +101,16 @@ fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>
 }
 
 /// Returns a compaction strategy that makes fjall run the smallest possible merge of LSM level `number` into the next
-/// level ([`smallest_step`]). `input_bytes` is the size of that merge's input.
+/// level. `input_bytes` is the size of that merge's input.
 ///
-/// Each level has a size limit. For the first non-empty level below level 0, the limit is the target file size. Each
-/// deeper level multiplies the limit by a configured ratio. fjall compacts the level that exceeds its limit by the
-/// largest factor. So the strategy sets the file size and the ratios to make that level `number`.
+/// fjall picks the level that most exceeds its size limit. So the strategy sets artificial limits that single out this
+/// level.
 fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
     // fjall's leveled compaction rejects an input of more than 50 times the size of an output file.
     let strategy = |file_bytes: u64| Leveled::default().with_table_target_size(file_bytes.max(input_bytes / 25));
     if number + 1 == LAST_LEVEL {
-        // With `l0_threshold` set to zero, all levels have a size limit of zero bytes. fjall then merges into the last
-        // level.
+        // A zero `l0_threshold` makes fjall merge into the last level, because it sets every level's size limit to
+        // zero.
         return Arc::new(strategy(table_bytes).with_l0_threshold(0));
     }
     let levels_above = (1..number).skip_while(|above| ids(keyspace, *above).is_empty()).count();
@@ -121,9 +118,8 @@ fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes:
         // fjall compacts the level that most exceeds its size limit. To select level `number`, use level size
         // multipliers that give it a limit of about 0, and the deeper levels no limit.
         Some(between) => ([vec![1.0; between], vec![1e-20, 1e30]].concat(), table_bytes),
-        // fjall compacts the level with the highest score. Level 0 scores its number of files. Level `number` scores
-        // its size divided by the target file size. So choose a target file size small enough for level `number` to
-        // beat level 0.
+        // Make the target file size small enough that fjall picks level `number` over level 0. It compares that level's
+        // size, measured in target files, with the file count of level 0.
         None => (vec![f32::MAX], bytes_of(&level(keyspace, number)) / (ids(keyspace, 0).len() as u64 + 2)),
     };
     Arc::new(strategy(file_bytes.min(table_bytes)).with_l0_threshold(1).with_level_ratio_policy(ratios))
@@ -161,8 +157,7 @@ impl Rewrite<'_> {
     fn change<T>(&self, call: impl FnOnce() -> Result<T, fjall::Error>) -> Result<T, StoreError> {
         self.pause(Duration::ZERO)?;
         let outcome = catch_corruption(|| call().map_err(|e| read_error(&e)));
-        // If the store is closing, return before the outcome is recorded as a failure. The shutdown aborts the merge
-        // with an error, but that leaves the files consistent.
+        // A merge aborted by shutdown leaves the files consistent, so return before recording it as a failure.
         self.compaction.pause(Duration::ZERO)?;
         outcome.inspect_err(|e| self.fjall.failure.set(format!("a compaction failed: {e}")))
     }
@@ -171,9 +166,8 @@ impl Rewrite<'_> {
     fn flush(&self, tables: &[Table]) -> Result<(), StoreError> {
         for keyspace in tables.iter().map(|table| self.fjall.tables.of(*table)) {
             let seqno = self.fjall.database.seqno();
-            // fjall deletes a journal only after every keyspace has flushed an entry at least as new as the journal's
-            // last entry. So write a dummy value, to give this keyspace such an entry. Do not write a tombstone,
-            // because a compaction may drop it.
+            // fjall keeps a journal until every keyspace has flushed past its end. So give this keyspace a dummy value
+            // to flush. A tombstone would not work, because a compaction may drop it.
             self.change(|| keyspace.insert(FILLER_KEY, []).and_then(|()| keyspace.rotate_memtable()))?;
             while keyspace.tree.get_highest_persisted_seqno().is_none_or(|newest| newest < seqno) {
                 self.pause(POLL)?;
@@ -184,16 +178,16 @@ impl Rewrite<'_> {
 
     /// Flushes all memtables, and frees the files that are obsolete afterwards.
     ///
-    /// A flush makes fjall start all overdue compactions at once, and each needs disk space for both its input and its
-    /// output. So on a nearly full disk, this function first runs those compactions one at a time.
+    /// A flush starts all overdue compactions at once, which could fill a nearly full disk. On such a disk, this first
+    /// runs them one at a time.
     fn flush_all(&self) -> Result<(), StoreError> {
         for table in Table::ALL {
             let (keyspace, began) = (self.fjall.tables.of(table), Instant::now());
             while self.compaction.space.level() == FreeSpace::Low && began.elapsed() < WAIT_MAX {
                 let (before, strategy) = (keyspace.tree.current_version().id(), &keyspace.config.compaction_strategy);
                 self.merge(keyspace, |seqno| keyspace.tree.compact(strategy.clone(), seqno))?;
-                // Leave the loop after one compaction of the metadata table. Each iteration ends with `release`, which
-                // flushes a new SSTable to that table. So the loop would always find more to compact.
+                // Compact the metadata table only once. `release` adds a new SSTable to it, so there would always be
+                // more to compact.
                 if table == Table::Meta || keyspace.tree.current_version().id() == before {
                     break;
                 }
@@ -207,15 +201,13 @@ impl Rewrite<'_> {
         self.release()
     }
 
-    /// Frees the disk space of the files that earlier compactions made obsolete. First waits until all older snapshots
-    /// are closed.
+    /// Frees the disk space of obsolete files, after waiting for the snapshots that may still use them.
     ///
-    /// fjall deletes obsolete files only at a memtable flush that follows a newer write. So this function writes and
-    /// flushes.
+    /// fjall deletes such files only after another write and memtable flush, so this function does both.
     fn release(&self) -> Result<(), StoreError> {
         let (database, began) = (&self.fjall.database, Instant::now());
-        // The flush below makes fjall start compactions. On a nearly full disk, first wait for fjall's running
-        // compactions, because they all need free space for their output.
+        // On a nearly full disk, let running compactions finish first. The flush below starts new ones, which would
+        // compete with them for space.
         while self.compaction.space.level() != FreeSpace::Enough && began.elapsed() < WAIT_MAX {
             self.pause(POLL)?;
             if database.active_compactions() == 0 {
@@ -276,8 +268,7 @@ impl Rewrite<'_> {
     /// Returns how many bytes a merge of the files `input` into level `target` would write. Stops counting above
     /// `bytes_max`.
     ///
-    /// This reads the input files directly. A normal scan would underestimate the output, because it skips values that
-    /// are deleted by tombstones in other files. The merge keeps those values.
+    /// Reads the files directly, because a normal scan skips deleted values that this merge would keep.
     fn measure_output(&self, input: &[lsm_tree::Table], target: u8, bytes_max: u64) -> Result<u64, StoreError> {
         let seqno = self.fjall.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
         let (mut bytes, mut previous) = (0, None);
@@ -308,9 +299,8 @@ impl Rewrite<'_> {
                 }
                 let files = ids(keyspace, upper).len();
                 let refused_bytes = self.merge_in_steps(table, upper)?;
-                // fjall's incremental merge only picks files whose keys lie within the key range of the next level.
-                // Leave the other files where they are. The level counts as merged if at least half of its files are
-                // gone.
+                // Settle for merging half of the level's files. A stepwise merge may never empty the level, because
+                // fjall skips files outside the next level's key range.
                 if refused_bytes.is_none() && files > 0 && ids(keyspace, upper).len() <= files / 2 {
                     return Ok(());
                 }
@@ -343,9 +333,9 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Splits the second to last LSM level of `table` into small files. Each small file overlaps only a few files of
-    /// the last level, so it can be merged with little disk space. Without the split, one file of tombstones can
-    /// overlap the whole last level. Does nothing unless all levels above are empty.
+    /// Splits the second to last LSM level of `table` into small files, so that each can be merged down with little
+    /// disk space. One large file of tombstones could overlap the whole last level. Does nothing unless all levels
+    /// above are empty.
     fn split(&self, table: Table) -> Result<(), StoreError> {
         let (keyspace, budget) = (self.fjall.tables.of(table), self.compaction.space.compaction_budget()?);
         let files = ids(keyspace, LAST_LEVEL - 1).len();
@@ -358,9 +348,10 @@ impl Rewrite<'_> {
         if bytes > budget {
             return Ok(());
         }
-        // Move the files of the second to last level to level 0. Only a merge of level 0 lets fjall write very small
-        // output files. Reads assume that level 0 has the newest data, so all lower-numbered levels must be empty.
-        // Block flushes, to keep them empty until the move.
+        // Move the files to level 0, because only a merge from there can produce very small files.
+        //
+        // Reads treat level 0 as the newest data, so the move is safe only if no newer files exist. Block flushes until
+        // it is done.
         let no_flush = keyspace.tree.get_flush_lock();
         if !files_in(keyspace, 0..=LAST_LEVEL - 2).is_empty() {
             return Ok(());
@@ -368,11 +359,11 @@ impl Rewrite<'_> {
         self.change(|| Ok(keyspace.tree.compact(Arc::new(MoveDown(LAST_LEVEL - 1, 0)), 0)?))?;
         drop(no_flush);
         self.compaction.space.set_aside(bytes);
-        // Flush once, to add a second sorted run to level 0. The merge below must rewrite level 0 into small files, but
-        // fjall would move a single run down unchanged.
+        // Flush to add a second sorted run to level 0. With only one, the merge below would just move the files instead
+        // of splitting them.
         self.flush(&[table])?;
-        // Merge level 0 into small files. The small target file size also shrinks fjall's size limit for the last
-        // level. fjall then considers that level full, and writes the output to a new level above it.
+        // Merge level 0 into small files. They land in a new level above the last one, because the small file size
+        // makes fjall consider the last level full.
         let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
         let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
         self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
@@ -388,9 +379,8 @@ impl Rewrite<'_> {
         for _ in 0..steps_max {
             let Some(input) = smallest_step(keyspace, upper) else { break };
             let bytes = bytes_of(&input);
-            // If the files to merge are far larger in total than level `upper`, fjall may merge level 0 instead. The
-            // output size is then uncertain, so require free space for the full size of these files. A merge into the
-            // last level does not have this risk.
+            // fjall may merge level 0 instead of the chosen files, so the output size is uncertain. Require space for
+            // the whole input. A merge into the last level does not have this risk.
             let is_risky = upper + 1 < LAST_LEVEL && bytes > self.compaction.space.compaction_budget()?;
             if is_risky || self.make_space(&input, upper + 1)?.is_none() {
                 return Ok(Some(bytes));
@@ -426,8 +416,8 @@ impl Rewrite<'_> {
         }
         let (meta, filler) = (&self.fjall.tables.meta, fjall::Slice::from(vec![0xff; FILLER_BYTES as usize]));
         for _ in 0..=JOURNAL_BYTES / FILLER_BYTES {
-            // Write a large value and overwrite it with an empty one in the same batch. The journal records both
-            // values, but the memtable keeps only the empty one.
+            // Fill the journal without filling the memtable: write a large value, and overwrite it with an empty one in
+            // the same batch.
             let mut batch = self.fjall.database.batch();
             batch.insert(meta, FILLER_KEY, filler.clone());
             batch.insert(meta, FILLER_KEY, []);

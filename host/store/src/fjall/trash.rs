@@ -1,8 +1,8 @@
 //! Frees the space of deleted files incrementally, like RocksDB's `DeleteScheduler`.
 //!
-//! Freeing a table file or journal at once can block a disk for 100 ms, especially on a file system mounted with
-//! `discard`. So this module keeps new files open. fjall's delete then only unlinks them, and they are truncated step
-//! by step afterwards. If the process exits or crashes, the kernel frees the rest.
+//! Deleting a large file can block a disk for 100 ms, especially with the `discard` mount option. So this module holds
+//! fjall's files open, which keeps their space allocated after deletion. It then truncates them step by step. If the
+//! process dies, the kernel frees the rest.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -10,9 +10,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The maximum number of fjall's files that are held open. An open handle keeps a deleted file's space allocated, so
-/// that it can be truncated gradually. Above this limit, the oldest file is closed: it has survived the most
-/// compactions, so it is the least likely to be deleted.
+/// The maximum number of files held open so that their space can be freed gradually after deletion. Beyond it, the
+/// oldest file is closed, because compactions are least likely to delete it.
 const HELD_MAX: usize = 64;
 /// A deleted file is truncated in steps of this many bytes.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -38,8 +37,8 @@ impl Trash {
             return;
         }
         let Ok(file) = OpenOptions::new().write(true).open(path) else { return };
-        // This module takes a link count of 0 to mean "deleted", and then truncates the file to free its space. Some
-        // network file systems report 0 for live files too. So keep the handle only if the count is above 0 now.
+        // Some network file systems report a link count of 0 for live files. Do not hold such a file, or it would be
+        // taken for deleted and truncated.
         if file.metadata().is_ok_and(|metadata| metadata.nlink() > 0) {
             self.held.push_back((path.to_owned(), file));
         }

@@ -27,8 +27,8 @@ const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 const RUNS_HURRY: usize = 8;
 
 thread_local! {
-    /// The compaction that is running on this thread, and the fjall `Keyspace` (LSM tree) that it compacts. The
-    /// compaction filter, which fjall calls on the same thread, reads this to enforce the compaction's rate limit.
+    /// The compaction running on this thread, and the LSM tree that it compacts. The compaction filter reads this to
+    /// apply the rate limit.
     static RUNNING: RefCell<Option<(Arc<Compaction>, Keyspace)>> = const { RefCell::new(None) };
     /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
     static HAS_MERGED: Cell<bool> = const { Cell::new(false) };

@@ -1,14 +1,11 @@
 //! The thread that runs the shadow (mirror) engine. It copies the primary's existing data (backfill), applies queued
 //! write batches, and compares the two engines.
 //!
-//! The backfill copies one key range at a time, between two batches. It reads the primary's current data, because a
-//! snapshot would keep old versions on disk for hours. So a copied range may already contain writes that are still in
-//! the queue. Applying them again is harmless, because writes are idempotent. The engines are equal once the shadow has
-//! applied all batches that were queued before the backfill ended.
+//! The backfill reads live data, because a snapshot would keep old versions on disk for hours. So it may copy writes
+//! that are still queued. Applying those again is harmless, because writes are idempotent.
 //!
-//! For a comparison, the thread locks out writers, takes a snapshot of the primary, and counts the queued batches. It
-//! applies exactly those batches to the shadow, and then takes a snapshot of the shadow. So both snapshots contain the
-//! same writes, even if the shadow lags behind.
+//! The shadow may lag behind. So a comparison takes a snapshot of the primary, and then advances the shadow to exactly
+//! that point.
 
 use super::{Next, ShadowSetup, Shared, write_mark};
 use crate::beacons::Beacons;

@@ -17,9 +17,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
-/// A mock storage adapter that XORs each value with `mask`. An encoded value starts with the mask, so the adapter can
-/// detect a value written with another mask. It ends with a checksum of the entry's name and value, so the adapter can
-/// detect corruption.
+/// A mock storage adapter that XORs each value with `mask`. It stores the mask and a checksum with the value, to detect
+/// a wrong mask or corruption.
 #[derive(Default)]
 struct Mask {
     form: String,
@@ -164,8 +163,8 @@ fn only_user_data_passes_through_the_adapters() {
         assert_eq!(pairs(&*store, table), [(key.into(), b"value".to_vec())]);
         assert_eq!(mask.calls.load(Relaxed) > before, passes, "{table:?}");
     }
-    // Scrub quarantines corrupt records under a key prefix in the digests table. They are user data, so they must be
-    // encoded (encrypted, for example) like other records.
+    // Quarantined records are user data, so they must pass through the adapters even though they are in the digests
+    // table.
     let kept = Bytes::from([QUARANTINE, b"a"].concat());
     let before = mask.calls.load(Relaxed);
     let put_kept = Change::Put { table: Table::Digests, key: kept.clone(), value: "x".into() };
@@ -283,8 +282,8 @@ fn a_value_with_a_foreign_adapter_key_is_corrupt_and_does_not_stop_a_scan() {
         let batch = ["a", "b", "c"].map(|key| put(Table::Records, key, key)).to_vec();
         store.apply(batch, Durability::Sync).unwrap();
         drop(store);
-        // Simulate a corrupt encryption key id. The mock cipher stores its XOR mask with each value as the key id, so
-        // flip a bit in that mask. It is the third stored byte, after the format byte and the length.
+        // Simulate a corrupt encryption key id. The mock cipher's key id is the third stored byte, after the format and
+        // the length.
         let mut flipped = Vec::new();
         without_adapters(directory.path(), |store| {
             flipped = store.get(Table::Records, b"b").unwrap().unwrap().to_vec();
@@ -335,8 +334,8 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
     }
 }
 
-/// Tests a crash at the end of a migration, before the migrated store has been opened. The node must then start with
-/// any configuration: the old adapters, the new adapters, or a third set.
+/// A migration crashes just before it opens the new store. The store must still open with the old adapters, the new
+/// ones, or a third set.
 #[test]
 fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
     for engine in durable() {
@@ -352,9 +351,8 @@ fn any_of_three_chains_opens_a_store_after_a_crash_between_migrations() {
         drop(opened(engine, stores[1].path(), &chains[1]));
         copy(stores[1].path(), stores[2].path());
         drop(opened(engine, stores[2].path(), &chains[2]));
-        // A crashed migration leaves the old store in `replaced/` and the new one in `live/`. Also test with a third
-        // store in the scratch directory `building/`. An older release leaves one there if it starts another migration
-        // and fails.
+        // A crashed migration leaves two stores: `replaced/` (old) and `live/` (new). An older release may leave a
+        // third in `building/`.
         for left in [&["replaced", "live"][..], &["replaced", "live", "building"][..]] {
             for chain in &chains {
                 let crashed = tempfile::tempdir().unwrap();

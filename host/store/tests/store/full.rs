@@ -128,7 +128,7 @@ fn a_disk_filled_by_another_program_rejects_records_and_serves_reads() {
         };
         assert!(matches!(refused, StoreError::Full(_)), "{engine}: {refused:?}");
         model.check(&*store, n);
-        // Test writes to the Raft log by writing an existing entry again. That leaves the store's contents unchanged.
+        // To test that the Raft log is writable without changing the store, rewrite an existing entry.
         let entry =
             history::batch(n).into_iter().find(|change| matches!(change, Change::Put { table: Table::Log, .. }));
         let log_write = || entry.iter().cloned().collect();

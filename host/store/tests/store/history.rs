@@ -59,8 +59,7 @@ pub(crate) fn last(store: &dyn Store) -> u64 {
     value.map_or(0, |value| u64::from_le_bytes(value[..].try_into().unwrap()))
 }
 
-/// The expected contents of a store that has applied `batch(1)` up to `batch(batches)`. The model only moves forward,
-/// so it can't check a store that has fewer batches than at the previous check.
+/// The expected contents of a store after the first `batches` test batches. The model can advance, but not go back.
 #[derive(Default)]
 pub(crate) struct Model {
     batches: u64,

@@ -126,8 +126,8 @@ fn rocksdb_does_not_replay_a_journal_whose_predecessor_lost_its_end() {
     }
 }
 
-/// A durable write must fail if it waits behind an fsync of the same journal, and that fsync fails. Linux reports a
-/// write-back error only once per open file. So a second fsync on fjall's descriptor would wrongly succeed.
+/// When an fsync of the journal fails, a durable write that waits behind it must fail too. Its own fsync could wrongly
+/// succeed, because Linux reports the error only once per open file.
 #[test]
 fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
     for engine in durable().filter(|engine| *engine == Engine::Fjall) {
@@ -138,8 +138,8 @@ fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
         store.apply(history::batch(1), Durability::Sync).unwrap();
         disk.hold_syncs();
         let synced = thread::scope(|scope| {
-            // Keep writing until the fsync failure that is injected below makes a write fail. The writes fill the
-            // memtable, and fjall syncs its journal before it flushes a memtable.
+            // Fill the memtable so that fjall syncs its journal. Keep writing until the fsync failure, injected below,
+            // makes a write fail.
             let writer = scope.spawn(|| (2..10_000).find(|n| store.apply(history::batch(*n), Durability::Os).is_err()));
             while !disk.has_held_syncs() {
                 assert!(!writer.is_finished(), "{engine}: nothing is flushed");

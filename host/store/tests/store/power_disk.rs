@@ -156,8 +156,8 @@ impl State {
         Ok(())
     }
 
-    /// Counts one rename toward the scheduled power cut, and returns that cut when it is due. `ino` is the renamed
-    /// item. Only renamed directories count, because a migration switches stores by renaming directories.
+    /// Counts down to a power cut that is scheduled after a number of directory renames. Returns the cut when it is
+    /// due. `ino` is the item just renamed.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
         if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
             && let Some(plan) = &mut self.plan
@@ -324,8 +324,8 @@ impl PowerDisk {
         self.state().held.as_ref().is_some_and(|held| !held.is_empty())
     }
 
-    /// Fails the fsync calls that this simulated disk is blocking, and stops blocking new ones. As on Linux, each of
-    /// the remaining open files also reports the error once, at its next fsync.
+    /// Fails all blocked fsync calls, and stops blocking new ones. As on Linux, every other open file gets the error
+    /// once, at its next fsync.
     pub(crate) fn fail_held_syncs(&self) {
         let mut state = self.state();
         state.pending_errors = (1..=state.opened).collect();

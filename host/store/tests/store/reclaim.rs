@@ -230,8 +230,8 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         let Some(disk) = SmallDisk::mount() else { return };
         let directory = disk.path.join("store");
-        // Scale the disk reserve, which compactions need for their output, down to this test's small fjall SSTables. 6
-        // MiB holds 24 of them, just as the default reserve holds 24 SSTables of the default size.
+        // This test's SSTables are small, so shrink the disk reserve to match. It holds 24 SSTables, as it does by
+        // default.
         let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
         fill(&*store, deleted.start..live.end);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.

@@ -140,8 +140,8 @@ fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
         drop(store);
         let store = open(&options).unwrap();
         let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Keep writing until the background check has compared 10,000 entries of the store with its copy on the second
-        // engine. The existing data is copied during these writes, so they hit both copied and uncopied keys.
+        // Keep writing until 10,000 entries have been compared with the shadow (mirror) engine. The writes overlap its
+        // backfill, so they hit both copied and uncopied keys.
         while stats(&*store).compared < 10_000 {
             n += 1;
             let mut changes = batch(n);
@@ -320,8 +320,7 @@ fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
             sleep(Duration::from_millis(300 + round * 170));
             let acked = writer.kill();
             let refused = verify(&options, &mut |_| {}).expect_err("there is nothing to compare");
-            // The store's copy on the second engine is either out of sync or missing. It is missing (`NoShadow`) if the
-            // child process was killed before it created the copy.
+            // The shadow (mirror) store is out of sync, or missing if the process was killed before creating it.
             assert!(matches!(refused, OpenError::ShadowNotInSync { .. } | OpenError::NoShadow { .. }), "{refused}");
             let store = open(&options).unwrap();
             assert!(wait_following(&*store).filled > 0);

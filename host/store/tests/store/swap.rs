@@ -182,8 +182,8 @@ fn a_store_that_lost_synced_data_is_not_migrated() {
         let store = open(&small(from, directory.path())).unwrap();
         store.apply(history::batch(2), Durability::Sync).unwrap();
         drop(store);
-        // Simulate a disk that lost synced writes. The file `floor` records how far the store was synced. Put the
-        // current `floor` into an older backup of the store, so that it promises writes that the backup lacks.
+        // Simulate lost writes: give an old backup the current `floor` file, which records how far the store was
+        // synced.
         let beacon_file = fs::read(directory.path().join("live/floor")).unwrap();
         fs::write(before.path().join("live/floor"), beacon_file).unwrap();
         let refused = refused(open(&small(to, before.path())));
