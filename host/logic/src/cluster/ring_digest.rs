@@ -27,8 +27,8 @@ impl State {
             words.push(u64::from(id.0) << 32 | u64::from(u32::from_be_bytes([0, n, r, w])));
         };
         self.keyspaces.iter().for_each(|(id, keyspace)| copies(*id, keyspace.copies()));
-        // If keyspaces are changing their N, R or W, also hash the new values, after the current values of all
-        // keyspaces. No separator is needed: the new values begin where a keyspace id first repeats.
+        // Also hash the pending changes of N, R or W. They need no separator, because they start with a repeated
+        // keyspace id.
         self.change.iter().flat_map(|change| &change.copies).for_each(|(id, then)| copies(*id, *then));
         let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
         RingDigest(xxh3_64(&bytes) as u32)

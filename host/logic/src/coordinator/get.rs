@@ -47,9 +47,8 @@ struct Owner {
 }
 
 impl Owner {
-    /// Returns the digest of the record that this owner reported, or `None` if it has reported none. Also returns
-    /// `None` if the owner sent only a digest and the coordinator is still fetching the full record. Read repair should
-    /// wait for the full record, which shows exactly what the owner lacks.
+    /// Returns the digest that this owner reported, if any. Returns `None` while its full record is being fetched, so
+    /// that read repair waits to see exactly what the owner lacks.
     fn reported_digest(&self) -> Option<u64> {
         match self.response {
             Response::Record(digest, _) => Some(digest),
@@ -58,15 +57,13 @@ impl Owner {
         }
     }
 
-    /// Returns what read repair must send to this owner: the versions of `merged` that the owner lacks, and the dots of
-    /// overwritten versions. The owner deletes each version whose dot it receives.
+    /// Returns what read repair must send to this owner: the versions that it lacks, and the dots of overwritten
+    /// versions for it to delete.
     ///
-    /// If the owner lacks no version, returns all versions of `merged`. The owner may still hold extra versions that
-    /// lost a conflict. Receiving the winners makes it rerun conflict resolution.
+    /// If it lacks none, returns all versions. That makes it rerun conflict resolution and drop any losing versions.
     ///
-    /// Returns no dots if the owner lacks more than one version. Each version travels in its own message, which may be
-    /// lost. The dots in another message would then delete an old version whose replacement never arrived. A later read
-    /// repair can send the dots.
+    /// If it lacks several, returns no dots. Versions travel in separate messages, so the dots could delete an old
+    /// version whose replacement was lost in transit.
     fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
         let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
@@ -277,8 +274,8 @@ impl ReadOp {
                 owner.response = Response::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
-            // The owner answered the read with "your epoch is outdated". The client already has its reply, so don't
-            // restart the read. Just count this owner as having refused.
+            // The read's epoch is outdated. The client already has its reply, so count this as a refusal instead of
+            // restarting the read.
             ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
             ReadOutcome::Refused(refused) => {
                 owner.response = Response::Refused;
@@ -342,9 +339,8 @@ impl ReadOp {
         };
         let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
-            // No owner has returned the full record yet, so make sure that one request for it is in flight. When
-            // hedging, also request the record from a second owner, even if all digests arrived quickly. An owner with
-            // a slow disk can still serve digests from its cache.
+            // No owner has sent the full record yet, so make sure that one is asked for it. When hedging, ask another
+            // one too: an owner may answer digests quickly from its cache, yet be slow to read the record from disk.
             if all_owners || !self.owners.iter().any(|o| o.is_pending(Want::Record) && !o.lost) {
                 let known = self
                     .owners

@@ -42,8 +42,8 @@ enum Response {
 struct Owner {
     node: NodeId,
     response: Response,
-    /// What the range read requested from this owner. `None`: nothing yet. `Some(true)`: all records in the key range.
-    /// `Some(false)`: only the records that differ from another owner's answer, whose fingerprints the request lists.
+    /// What this owner was asked for: nothing yet (`None`), all records in the range (`Some(true)`), or only those that
+    /// differ from the first answer (`Some(false)`).
     asked: Option<bool>,
     /// Whether the connection to the owner broke while a request was in flight.
     lost: bool,
@@ -176,8 +176,8 @@ impl ListOp {
         self
     }
 
-    /// Restricts the read to the keys that a client's watch needs. The watch gets its changes from one owner of the
-    /// partition, which must be the first of the read's owners. The read then requires that owner's answer.
+    /// Restricts the read to the keys that a watch needs. The watched owner must be first in `owners`, and the read
+    /// can't succeed without its answer.
     #[must_use]
     pub fn watching(self, watched: Watched) -> Self {
         Self { watched: Some(watched), ..self }
@@ -258,8 +258,8 @@ impl ListOp {
         let most = if self.policy.role.sees_values() || self.policy.typed() { PLUGIN_RECORDS_MAX } else { u32::MAX };
         PageAsk {
             span,
-            // The first owner's answer determines the page's key range. The other owners may have many more records in
-            // that range than the first owner, so give them the highest record limit.
+            // Later owners get the highest record limit: they must cover the same key range as the first, and may have
+            // many more records in it.
             records_max: if lead.is_some() { self.records_max } else { wanted.min(most).min(self.records_max) },
             bytes_max: self.bytes_max.saturating_sub(self.bytes).max(1) as u32,
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
@@ -307,8 +307,8 @@ impl ListOp {
         }
     }
 
-    /// Hedges a slow range read by querying one more owner. A read for a client's watch needs the answer of one
-    /// specific owner, which supplies the watch's changes. This method does nothing until that owner has answered.
+    /// Hedges a slow range read by querying one more owner. A read for a watch is not hedged until the watched owner
+    /// has answered, because no other owner can replace it.
     pub fn hedge(&mut self) -> Next {
         if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
     }

@@ -58,11 +58,10 @@ pub struct ReplicaSet {
     pub owners: Vec<NodeId>,
     /// Bit sets that mark a moving partition's old and new owners in the field `owners`. Both are zero without a move.
     pub owner_sets: [u16; 2],
-    /// A pair of write quorums W: for the old owners of a moving partition, and for its new owners. Without a move,
-    /// only the first applies.
+    /// The write quorum W, as `[old owners, new owners]`. Only the first applies unless the partition is moving.
     pub needed: [u8; 2],
-    /// A pair of acknowledgement counts, for a moving partition's old and new owners; without a move, only the first
-    /// applies. Until the write has that many, the coordinator raises its timestamp if an owner has a later one.
+    /// How many acknowledgements make the write's timestamp final, as `[old owners, new owners]`. Only the first
+    /// applies unless the partition is moving.
     pub ordering: [u8; 2],
     /// The number of zones that the acknowledgements must come from, and the zone of each owner.
     pub spread: Spread,
@@ -78,9 +77,8 @@ impl ReplicaSet {
         let owners = placement.all();
         let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
         let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // The coordinator retries a write with a higher timestamp if an owner has a later one. Compute after how many
-        // acknowledgements it must stop doing so: a majority of the owners, and at least N - W + 1. These owners
-        // overlap every write quorum, so they would have reported any acknowledged write with a later timestamp.
+        // The timestamp is final after a majority of the owners, and at least N - W + 1, have acknowledged. They
+        // overlap every write quorum, so one would have reported an acknowledged write with a later timestamp.
         let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
         let bits = |table: &[NodeId]| {
             owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
@@ -114,22 +112,20 @@ impl Stage {
 #[derive(Clone, Debug)]
 pub struct WriteOp {
     pub key: Key,
-    /// The version of the value that the write's current attempt sends to the owners. In a causal keyspace, the
-    /// coordinator first stores the version locally, which allocates its dot. Until then, the dot's counter is zero and
-    /// nothing is sent.
+    /// The version that the current attempt sends to the owners. In a causal keyspace, its dot's counter is zero until
+    /// the coordinator has stored it locally.
     pub version: Version,
     /// The dots of the versions that this write replaces.
     pub superseded: Context,
     /// The CRDT operation that the coordinator must still apply to its local record. Until then, the field `version` is
     /// a placeholder without a payload.
     pub apply: Option<Apply>,
-    /// The id of a CRDT operation and the timestamp of this attempt (zero for the first attempt). They keep a retried
-    /// operation from being applied twice. See `node::requests::dedup`.
+    /// Keeps a retried CRDT operation from being applied twice: the operation's id and this attempt's timestamp (zero
+    /// for the first attempt).
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
     pub is_operation: bool,
-    /// The coordinator's epoch when the request began. A CRDT operation reads before it writes, so its epoch is the one
-    /// from before the read.
+    /// The coordinator's epoch when the request began. For a CRDT operation, that is before its initial read.
     pub began: Epoch,
     /// The owners of the key. Quorum counting identifies each owner by its index in this list.
     pub owners: Vec<NodeId>,
@@ -151,11 +147,10 @@ pub struct WriteOp {
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
     owner_sets: [u16; 2],
     tally: Tally,
-    /// A pair of acknowledgement counts, for a moving partition's old and new owners; without a move, only the first
-    /// applies. Until the write has that many, the coordinator raises its timestamp if an owner has a later one.
+    /// How many acknowledgements make the write's timestamp final, as `[old owners, new owners]`. Only the first
+    /// applies unless the partition is moving.
     ordering: [u8; 2],
-    /// The number of "stale timestamp" answers to the current attempt. Once enough owners have stored the write, the
-    /// coordinator responds by asking the owner to merge the write unchanged, at most [`MERGES_MAX`] times.
+    /// How many times owners have rejected this attempt's timestamp as too old. Limits the resends to [`MERGES_MAX`].
     stale_answers: u8,
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
@@ -175,8 +170,8 @@ pub struct WriteOp {
 pub enum Next {
     /// Wait for more answers.
     Wait,
-    /// The owner rejected the write because it has a later timestamp. Too many owners have stored the write to raise
-    /// its timestamp. Resend the write, and tell the owner to merge it without checking the timestamp.
+    /// The owner has a later timestamp, but this write's timestamp is already final. Resend the write, and tell the
+    /// owner to merge it anyway.
     Merge,
     /// A node reported a later timestamp. Retry the write with a greater timestamp.
     Retimestamp {
@@ -241,26 +236,23 @@ impl WriteOp {
         (self.ordering, self.stale_answers) = (ordering, 0);
     }
 
-    /// Whether the write's timestamp is final, so that retries must not raise it.
+    /// Whether the write's timestamp is final. Raising it on a retry could then overwrite a newer write.
     ///
-    /// The timestamp is final once a majority of the owners, and at least N - W + 1, have stored the write. These
-    /// owners overlap every write quorum, so they would have reported any earlier acknowledged write with a higher
-    /// timestamp. A higher timestamp that is reported later must belong to a newer write, whose client may have read
-    /// this one. Raising the timestamp then would wrongly overwrite that newer write.
+    /// It is final once a majority of the owners, and at least N - W + 1, have stored the write. They overlap every
+    /// write quorum, so no write that was acknowledged earlier can have a higher timestamp.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.stage == Stage::Ordered
     }
 
-    /// Makes this retry send `version`, the version that an earlier attempt of the write sent. Unless `ordered` is
-    /// true, the coordinator may still raise the timestamp if an owner has a later one.
+    /// Makes this retry resend the `version` of an earlier attempt. `ordered` means that its timestamp is final.
     pub fn resume(&mut self, version: Version, ordered: bool) {
         self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
         self.version = version;
     }
 
-    /// Marks the `skipped` counter values directly below the write's dot as superseded. No live version uses these
-    /// values, and they would otherwise leave a gap in the causal context. See [`Allocated::skipped`].
+    /// Marks the counters that this write's dot skipped as superseded, so that the causal context has no gap. For
+    /// example, counter 9 with `skipped` = 3 marks 6 to 8, which no live version uses.
     pub fn supersede_skipped(&mut self, skipped: u64) {
         self.skipped = skipped;
         self.superseded.add_preceding(self.version.dot, skipped);
@@ -406,9 +398,8 @@ impl WriteOp {
         self.tally.acks() + self.tally.hints()
     }
 
-    /// Handles an owner's answer that arrives after the reply to the client. Returns true if the owner rejected the
-    /// write because of a stale timestamp or epoch. The caller must then resend the write as a repair message, which
-    /// owners accept without those two checks.
+    /// Handles an answer that arrives after the reply to the client. Returns true if the owner rejected the timestamp
+    /// or epoch as stale. The caller must then resend the write as a repair, which skips those checks.
     pub fn answered_late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
         matches!(self.answered(owner, outcome), Next::Merge | Next::Retimestamp { .. } | Next::AwaitEpoch { .. })
     }
@@ -446,9 +437,8 @@ impl WriteOp {
                 return Next::Done(Err(self.no_dot_error(*refused)));
             }
             WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
-            // The owner has a later timestamp, so retry with a higher one. Don't count this answer as an
-            // acknowledgement: this write must be ordered after every write that was acknowledged earlier. Write
-            // quorums overlap, so at least one owner reports each such write.
+            // This write must be ordered after all acknowledged writes, but the owner has a later timestamp. So retry
+            // with a higher one, instead of counting the answer as an acknowledgement.
             WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
@@ -457,17 +447,16 @@ impl WriteOp {
                 self.refusals.insert(*refused);
             }
         }
-        // Once a majority of the owners, and at least N - W + 1, have acknowledged, retries must keep the write's
-        // timestamp. Causal keyspaces are exempt: they order versions by causal context, not by timestamp.
+        // The timestamp is final once a majority of the owners, and at least N - W + 1, have acknowledged. Causal
+        // keyspaces don't order writes by timestamp, so they skip this.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
             self.stage = Stage::Ordered;
         }
         self.next()
     }
 
-    /// Counts an owner's rejection of the write's timestamp as stale. Returns true if the coordinator should ask that
-    /// owner to merge the write unchanged, because too many owners have stored it to raise its timestamp. Owners on an
-    /// older release reject every such request, so the requests are limited to [`MERGES_MAX`].
+    /// Counts a "stale timestamp" answer. Returns true if the timestamp is final, so the owner should be asked to merge
+    /// the write anyway. Older releases reject that request too, hence the limit [`MERGES_MAX`].
     fn should_merge(&mut self) -> bool {
         self.stale_answers = self.stale_answers.saturating_add(1);
         self.is_ordered() && self.stale_answers <= MERGES_MAX

@@ -193,9 +193,8 @@ impl Tally {
         slots.count_ones() as u8 >= needed && zones >= spread.zones_min
     }
 
-    /// Returns the number of unmet quorums that an acknowledgement from `owner` would count towards. `slots` is the bit
-    /// set of the acknowledgements so far, one bit per owner. The result can be 2 while a partition moves, because its
-    /// old and its new owners each need a quorum.
+    /// Counts the unmet quorums that `owner` belongs to, given the acknowledgements in the bit set `slots`. A moving
+    /// partition has two quorums: one of its old owners and one of its new owners.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
         let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);

@@ -33,8 +33,8 @@ pub struct WriteIdentity {
     pub expires_ms: u64,
     /// Whether a majority of the owners has stored the write. If so, a retry must not change the write's timestamp.
     pub ordered: bool,
-    /// The number of unused counter values directly below the counter of `dot`. The write marks them as superseded, so
-    /// that the causal context has no gap.
+    /// How many counters were skipped when `dot` was allocated. The write marks them as superseded, so that the causal
+    /// context has no gap.
     pub skipped: u64,
 }
 
@@ -130,8 +130,8 @@ impl RetryCache {
         }
     }
 
-    /// Whether the remembered outcome of `request` proves that its CRDT operation was applied. A successful reply
-    /// proves it. So does a dot, which the operation gets only when the coordinator applies it to its local record.
+    /// Whether the cache proves that the CRDT operation `request` was applied. Either a successful reply or an
+    /// allocated dot is proof.
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
@@ -161,8 +161,8 @@ impl RetryCache {
     }
 }
 
-/// Records the owner to which this node forwarded each CRDT operation, and that owner's boot number (incarnation). A
-/// retry must not go to another owner, which would apply the operation twice. The oldest entries are evicted first.
+/// Remembers the owner (and its incarnation) to which each CRDT operation was forwarded. A retry must go to the same
+/// owner, or the operation could be applied twice. The oldest entries are evicted first.
 #[derive(Debug)]
 pub struct ForwardedOps {
     max: usize,

@@ -50,8 +50,8 @@ pub struct Subscription {
     reads: usize,
     live: bool,
     last_token_us: MonoUs,
-    /// Set after the watch has sent changes without a resume token. Holds the deadline for sending a token, and the
-    /// index of the partition that changed last.
+    /// When the next resume token is due, and the index of the partition that changed last. `None` if the last message
+    /// had a token.
     token_due: Option<(MonoUs, usize)>,
 }
 
@@ -112,8 +112,8 @@ impl Subscription {
         }
         let was_live = self.live;
         self.live = poll.cursor.is_live() && (was_live || self.polls.iter().all(|poll| poll.cursor.is_live()));
-        // Send a new resume token if the client must discard a partition's keys, or if the partition is now read from
-        // another owner. In both cases, earlier tokens no longer match the client's state.
+        // Earlier resume tokens are outdated after a partition is reset or its watch moves to another owner, so send a
+        // new one.
         let needs_token =
             reset || changed_owner || self.live != was_live || now_us >= self.last_token_us + TOKEN_PERIOD_US;
         if changes.is_empty() && !needs_token {
@@ -128,8 +128,8 @@ impl Subscription {
         self.token_due.map(|(at_us, _)| at_us)
     }
 
-    /// Returns a message with only a resume token, if one is due. A busy watch attaches a token to only some of its
-    /// messages. So once the watch is idle, it sends a token that covers its latest changes.
+    /// Once a watch goes idle, sends a resume token if its last message had none. This lets the client resume after the
+    /// latest changes.
     pub fn tick(&mut self, now_us: MonoUs) -> Option<Notice> {
         let (_, index) = self.token_due.filter(|(at_us, _)| *at_us <= now_us)?;
         Some(self.notice(now_us, index, true))
@@ -160,8 +160,7 @@ mod tests {
         Subscription::new((0..partitions).map(poll).collect(), 0)
     }
 
-    /// Builds `owner`'s answer to a watch's request for changes. The answer has `changes` changed keys, and reports
-    /// that no more are waiting.
+    /// Builds a response from `owner` to a watch's poll, with `changes` changes and no more to follow.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };

@@ -56,8 +56,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 /// One digest for each bucket of a partition.
 pub type BucketDigests = Vec<u128>;
 
-/// Selects the records that an anti-entropy digest covers, by how many cluster epochs ago they were written. The epoch
-/// is the version number of the cluster's configuration, and each write is stamped with it.
+/// Selects records for anti-entropy by how many cluster epochs (configuration versions) ago they were written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Age {
     /// Selects the records that were written two or more cluster epochs ago.
@@ -66,8 +65,8 @@ pub enum Age {
     Previous,
     /// Selects the records that were written in the current cluster epoch. Their digests change while clients write.
     Open,
-    /// All epochs together. Partition moves need this, because a write moves its record into the current epoch. A
-    /// transfer that went epoch by epoch could miss such a record.
+    /// Selects the records of all epochs, for partition moves. Going epoch by epoch could miss a record that is
+    /// rewritten during the move.
     Any,
 }
 
@@ -97,16 +96,13 @@ impl Age {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Range {
     pub partition: PartitionId,
-    /// Anti-entropy compares only keyspaces with at least this replication factor. A keyspace with factor N is stored
-    /// on a partition's first N owners, so a lower factor excludes at least one of the two comparing owners.
+    /// Only keyspaces with at least this replication factor are compared. The others are not stored on both owners.
     pub copies_min: u8,
-    /// The cluster epoch in which the anti-entropy comparison runs. The field `age` selects the records that were
-    /// written in this epoch, in the previous one, or earlier.
+    /// The cluster epoch in which the comparison runs. `age` is relative to it.
     pub epoch: Epoch,
     pub age: Age,
-    /// The partition's tombstones are purged if they were written in this cluster epoch or earlier. Anti-entropy
-    /// requires the same value on both owners. Otherwise one owner would send tombstones that the other has already
-    /// purged.
+    /// The epoch up to which the partition's tombstones are purged. Both owners must agree on it, or anti-entropy would
+    /// bring purged tombstones back.
     pub purged: Epoch,
     /// If tombstone GC requested this comparison, the epoch up to which it wants to purge the partition's tombstones.
     /// Otherwise zero.
@@ -141,10 +137,10 @@ pub trait Digests: Send + Sync {
     /// engine committed the batch, and discards them otherwise.
     fn finish(&self, committed: bool);
 
-    /// Returns the anti-entropy digest of each bucket, over the records that `range` selects.
+    /// Returns each bucket's digest of the records that `range` selects.
     ///
-    /// Returns `None` if this node has records from a cluster epoch after `range.epoch`. A node keeps separate digests
-    /// only for its latest two epochs, so it may be unable to separate the requested ones.
+    /// Returns `None` if this node has records newer than `range.epoch`. Only the latest two epochs have separate
+    /// digests, so the requested ones may already be merged.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
     /// Returns the changes that correct a bucket's digests. The argument `records` holds the correct digest for each
@@ -162,12 +158,11 @@ pub trait Digests: Send + Sync {
     /// The first bucket from `bucket` on in which the keyspace has records.
     fn first_filled(&self, partition: PartitionId, keyspace: KeyspaceId, bucket: u16) -> Option<u16>;
 
-    /// Returns the first partition that still has digests of a dropped keyspace. A keyspace counts as dropped if it is
-    /// unknown and its id is below `next`, the first unassigned id.
+    /// Returns the first partition that still has digests of a dropped keyspace. Ids from `next` on are not assigned
+    /// yet, so they don't count as dropped.
     fn dropped(&self, next: KeyspaceId) -> Option<PartitionId>;
 
-    /// Checks the partition's anti-entropy digests in the bucket range `buckets`, and returns the buckets with a wrong
-    /// digest. `records` maps to the correct digests, which the caller recomputed from the stored records.
+    /// Returns those of `buckets` whose digests differ from `records`, the digests recomputed from the stored records.
     fn differing(&self, partition: PartitionId, buckets: Buckets, records: &Contributions) -> Vec<u16>;
 }
 
@@ -271,8 +266,7 @@ pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after
 /// The root digest: the sum of the digests of all buckets.
 #[must_use]
 pub fn root(digests: &[u128]) -> u128 {
-    // A partition's root digest is the plain sum of its bucket digests. The sum ignores which bucket a digest came
-    // from. That is safe: digests cover the record keys, and a key always belongs to the same bucket.
+    // A plain sum would miss a record in the wrong bucket. That can't happen, because the key determines the bucket.
     digests.iter().fold(0, |root, digest| root.wrapping_add(*digest))
 }
 

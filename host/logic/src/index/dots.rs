@@ -1,36 +1,27 @@
 //! Allocates the dots of writes in causal keyspaces (dotted version vectors).
 //!
-//! A causal context stays small only if the dots of a key have no gaps. So the writer thread counts dots for each key.
-//! The next counter is one above the highest counter of this boot in the record, whether live or superseded.
+//! Each key has its own counter, which normally grows by one: dots without gaps keep the causal context small.
 //!
-//! This is safe only while the record contains all dots that were allocated for it. A record that was lost and restored
-//! from other owners may lack the latest dots. A reused dot loses data: other owners mistake the second write for the
-//! superseded first write, and drop it.
+//! A dot must never be reused, or other owners would drop the new write as already superseded. So if a record may lack
+//! its latest dots, the counter jumps to this node's clock value, which is above all earlier counters. This happens:
 //!
-//! So after a boot or a data loss, a key's counter jumps to the current value of this node's clock. The clock advances
-//! at least as fast as the counters, so its value is above all earlier counters. Each such jump adds one span to the
-//! context.
-//!
-//! Purging a record also removes the latest dots of its key. A client's old context may then bring earlier dots back
-//! into the record. So the counter also jumps to the clock's value if the record's highest counter is below the highest
-//! counter of all purged records. Unlike after a data loss, no live version can use the skipped counters. So the write
-//! marks them as superseded, and this jump leaves no gap in the context.
+//! - After a boot or a data loss. The jump adds one span to the context.
+//! - If a purged record had a higher counter, because it may have been the same key. No live version uses the skipped
+//!   counters, so the write marks them as superseded and leaves no gap.
 
 use crate::model::context::Context;
 use crate::model::id::Incarnation;
 use core::sync::atomic::{AtomicU64, Ordering};
 
-/// A sentinel for the field `trusted_from`, which holds the lowest dot counter that is safe to increment. It means that
-/// no counter is safe, because the node has lost data and any record may lack its latest dots. The next dot allocation
-/// replaces the sentinel.
+/// A sentinel for `trusted_from`: the node has just lost data, so no dot counter is safe to increment. The next dot
+/// allocation replaces it.
 const LOST: u64 = u64::MAX;
 
 /// Allocates dots during one boot of a node. All code that changes the node's records shares one allocator.
 #[derive(Debug, Default)]
 pub struct DotAllocator {
-    /// The first dot counter allocated after this node's latest data loss, or zero if there was no loss. A lower
-    /// counter predates the loss. Its record may have been restored without its latest dots, so incrementing the
-    /// counter could reuse a dot.
+    /// The lowest dot counter that is safe to increment; zero if this node has lost no data. Lower counters predate the
+    /// latest loss, so their successors may already have been used.
     trusted_from: AtomicU64,
     /// The highest dot counter of all purged records.
     purged: AtomicU64,
@@ -40,8 +31,8 @@ pub struct DotAllocator {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Allocated {
     pub counter: u64,
-    /// The number of unused counter values directly below `counter`. They are skipped if a purged record may have used
-    /// them. The write must mark them as superseded, so that the causal context has no gap.
+    /// How many counters were skipped to avoid reusing a purged dot: a jump from 5 to 9 skips 3. The write must mark
+    /// them as superseded, so that the causal context has no gap.
     pub skipped: u64,
 }
 
@@ -60,14 +51,11 @@ impl DotAllocator {
         self.purged.fetch_max(highest.unwrap_or(0), Ordering::AcqRel);
     }
 
-    /// Returns the counter for the dot of a record's next write: usually `highest + 1`, and `clock` if that could reuse
-    /// a dot.
+    /// Returns the counter for a record's next dot: usually `highest + 1`. If that could reuse a dot, jumps to `clock`,
+    /// the write's unique timestamp.
     ///
-    /// `highest` is the record's highest counter among the dots allocated since this node booted. `clock` is this
-    /// node's hybrid logical clock at the time of the write, and is unique per write.
-    ///
-    /// Returns `None` if `highest >= clock`. This node never allocates a counter above its clock value, so it cannot
-    /// have allocated such a dot.
+    /// `highest` is the record's highest counter since this node booted. A valid one is always below `clock`; otherwise
+    /// the result is `None`.
     #[must_use]
     pub fn next(&self, highest: Option<u64>, clock: u64) -> Option<Allocated> {
         let mut from = self.trusted_from.load(Ordering::Acquire);
@@ -84,12 +72,11 @@ impl DotAllocator {
         Some(Allocated { counter, skipped })
     }
 
-    /// Returns the actor id under which this node updates CRDT states. Call it after [`Self::next`].
+    /// Returns this node's actor id for CRDT updates: normally its boot number, `incarnation`. Call it after
+    /// [`Self::next`].
     ///
-    /// A CRDT requires that an actor's state contains all earlier updates of that actor. A data loss may break this
-    /// rule, so the node then needs a new actor id. The new id is the node's clock at the first dot allocation after
-    /// the loss. The usual id is the node's boot number (`incarnation`). Clock values are far larger, so the ids can't
-    /// collide.
+    /// An actor must never forget its own updates, so a data loss needs a new id. That id is a clock value, far too
+    /// large to collide with a boot number.
     #[must_use]
     pub fn actor(&self, incarnation: Incarnation) -> Incarnation {
         match self.trusted_from.load(Ordering::Acquire) {

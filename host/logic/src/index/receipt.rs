@@ -67,7 +67,7 @@ impl ReceiptId {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Receipt {
     pub id: ReceiptId,
-    /// The dot of a record version whose CRDT state includes the effect of this receipt's operation.
+    /// The dot of a version that already includes the operation's effect.
     pub dot: Dot,
     /// The timestamp of the record version that the CRDT operation produced.
     pub written: Hlc,

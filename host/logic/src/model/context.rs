@@ -1,9 +1,8 @@
 //! Causal contexts: exact sets of dots, stored as ranges of counters.
 //!
-//! The usual representation is a version vector, with the highest counter of each actor, plus single dots beyond a gap
-//! (Preguiça et al., "Dotted version vectors", 2012). This module stores *spans* of consecutive counters for each actor
-//! instead. A version vector takes one span per actor, and a dot beyond a gap takes its own span. Removing one dot from
-//! the middle adds one span. A version vector can't express such a set, and a dot cloud must list it dot by dot.
+//! Each actor has a list of such ranges, called *spans*: its dots 1, 2, 3 and 7 are stored as `1..=3` and `7..=7`.
+//! Without gaps, this is a plain version vector. With gaps, it stays compact, whereas a dotted version vector (Preguiça
+//! et al., 2012) lists each dot beyond a gap.
 
 use crate::model::id::{Dot, Incarnation, NodeId};
 use alloc::vec::Vec;
@@ -113,8 +112,8 @@ impl Context {
         }
     }
 
-    /// Adds `count` dots to this causal context. They have the actor of `dot`, and the counters directly below its
-    /// counter.
+    /// Adds the `count` dots that directly precede `dot`. For example, counter 9 and `count` = 3 add that actor's dots
+    /// 6 to 8.
     pub fn add_preceding(&mut self, dot: Dot, count: u64) {
         if count > 0 {
             let span = Span { first: dot.counter - count, last: dot.counter - 1, ..Span::from(dot) };

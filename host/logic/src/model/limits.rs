@@ -52,8 +52,8 @@ pub struct Limits {
     /// Timeout of anti-entropy requests and hint deliveries, in milliseconds. After it, the session ends or the hint is
     /// sent again.
     pub sync_answer_ms: u64,
-    /// How long a partition must have no writes before anti-entropy compares its newest records, in milliseconds. The
-    /// newest records are those written since the cluster epoch last changed.
+    /// How long a partition must have no writes before anti-entropy compares its records of the current epoch, in
+    /// milliseconds.
     pub sync_quiet_ms: u64,
     /// How often this node checks all its records for corruption (scrub), in milliseconds.
     pub scrub_period_ms: u64,
@@ -91,9 +91,8 @@ pub struct Limits {
     /// Delay before this node retries a failed step of a partition move, or an unconfirmed Raft proposal, in
     /// milliseconds.
     pub move_retry_ms: u64,
-    /// How long this node keeps a partition's data after handing it over, in milliseconds, unless the disk runs low on
-    /// space. If the node regains the partition in that time, only newer writes are copied back. Up to 25% of jitter is
-    /// added, so that not all nodes delete at once.
+    /// How long to keep a partition's data after handing it over, in milliseconds, so that regaining it is cheap. Up to
+    /// 25% of jitter is added. Low disk space ends the wait early.
     pub move_keep_ms: u64,
     /// Duration of the first quarantine of a plugin that failed too often, in milliseconds.
     pub plugin_pause_ms: u64,

@@ -13,11 +13,10 @@ use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns a key's cutoff at `wall_ms`: CRDT states that were created before this timestamp count as deleted.
+/// Returns a key's cutoff at `wall_ms`: CRDT states created before it count as deleted.
 ///
-/// Each version stores a cutoff, and the result is at least the latest of them. If a value has expired, the result is
-/// also later than that value's creation. This matters when an operation creates a new value while an owner still
-/// stores the expired one. The new value then does not revive the expired one.
+/// This is the latest cutoff among `versions`, raised past the creation of any expired value. Otherwise a new value
+/// could merge with the expired one and revive it.
 #[must_use]
 pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
     let mut cutoff = versions.iter().map(|version| version.lineage.cutoff).max().unwrap_or_default();
@@ -54,8 +53,8 @@ pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Versio
 /// means never.
 pub fn expires_ms<'a>(states: impl Iterator<Item = &'a Version>) -> u64 {
     let latest = states.map(|state| state.expires_ms.wrapping_sub(1)).max();
-    // An expiry of zero means "never", so it must count as the latest. The wrapping subtraction above turns zero into
-    // `u64::MAX` before taking the maximum. Adding one restores the original value.
+    // Zero means "never expires", so it must win the `max`. Subtracting 1 wrapped it to `u64::MAX`; adding 1 undoes
+    // that.
     latest.map_or(0, |latest| latest.wrapping_add(1))
 }
 

@@ -250,8 +250,7 @@ impl Record {
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
             FORMAT | FORMAT_CAUSAL | FORMAT_LINEAGE => body(format),
-            // An unknown format byte usually means that a newer release wrote the record. But if the rest of the record
-            // is valid in a known format, the format byte itself must be corrupt.
+            // If the rest decodes in a known format, the format byte is corrupt, and not from a newer release.
             _ if FORMATS.into_iter().any(|known| body(known).is_ok()) => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
             later => Err(DecodeError::FutureFormat(later)),

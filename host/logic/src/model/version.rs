@@ -25,8 +25,8 @@ pub struct Version {
     pub lineage: Lineage,
 }
 
-/// The two timestamps that decide whether a CRDT state counts as deleted. A state is deleted if its creation time
-/// (`born`) is before the `cutoff` of any version of its key. [`crate::model::lineage`] has the full rules.
+/// Decides whether a CRDT state counts as deleted: it does if its `born` is before the `cutoff` of any version of the
+/// same key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lineage {
     /// The time at which this CRDT state was created from an empty value. Merging two states keeps the earlier time.

@@ -17,11 +17,10 @@ pub(super) fn by_rank(layout: &Layout, row: &mut [u32], key: impl Fn(u32) -> u64
     }
 }
 
-/// Computes in how many partitions each node should be the first owner, the second owner, and so on. The result is
-/// indexed by `node * width + position`, where `width` is the number of owners per partition.
+/// Splits each node's quota of partitions by position. For example, 30 may become 10 each as first, second and third
+/// owner.
 ///
-/// `quotas` has the total number of partitions that each node should own. `column` is indexed like the result, and says
-/// in how many partitions each node is the first owner, the second owner, and so on, in the current ring.
+/// `column` holds the current ring's counts. It and the result are indexed by `node * width + position`.
 pub(super) fn column_quotas(layout: &Layout, quotas: &[u64], column: &[u64]) -> Vec<u64> {
     let width = layout.width;
     let mut out = vec![0; quotas.len() * width];
@@ -57,10 +56,9 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     }
 }
 
-/// The working state for making each node the k-th owner of its fair share of the partitions, for one k.
+/// The working state for balancing one position of the owner lists, such as the third owner.
 ///
-/// Balancing swaps two nodes within a partition's owner list. It starts with the largest k, so the entries after the
-/// k-th are already balanced. The k-th owner may therefore swap only with an earlier owner.
+/// Positions are balanced from last to first, so an owner may swap only with an earlier one in its list.
 struct Column<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
@@ -92,9 +90,8 @@ impl<'a> Column<'a> {
         }
     }
 
-    /// Evens out how often nodes are the k-th owner of a partition, for one k. The node `start` is the k-th owner too
-    /// often. This method reorders some owner lists, so that `start` is the k-th owner of one partition fewer. A node
-    /// that was the k-th owner too rarely gains one. Returns `false` if no such reordering exists.
+    /// Reorders owner lists to shift one partition from `start`, which is the k-th owner too often, to a node that is
+    /// the k-th owner too rarely. Returns `false` if that is impossible.
     fn augment(&mut self, start: u32) -> bool {
         let mut reached: Vec<Option<(u32, u32)>> = vec![None; self.layout.nodes.len()];
         let mut queue = VecDeque::from([start]);
@@ -122,9 +119,8 @@ impl<'a> Column<'a> {
         true
     }
 
-    /// Returns the owners of partition `p` that may swap places with the owner at index `self.position` of its owner
-    /// list. Only owners at lower indexes qualify. After the swap, the first N owners must still be spread over zones,
-    /// for every N.
+    /// Returns the earlier owners in the list of partition `p` that can swap with the one at `self.position` without
+    /// harming the spread over zones.
     fn exchangeable(&self, p: u32) -> impl Iterator<Item = u32> + '_ {
         let start = p as usize * self.layout.width;
         let row = &self.table[start..start + self.layout.width];

@@ -222,9 +222,8 @@ impl<'a> Rebalance<'a> {
         open > needed
     }
 
-    /// Whether a partition's ordered list of owners still alternates between zones if `node` fills one entry. `slot` is
-    /// that entry's index in the table of all owner lists. A keyspace uses the first N owners of a list, so every
-    /// prefix of the list must be spread over zones.
+    /// Whether a partition's owner list still alternates between zones after setting `table[slot]` to `node`. A
+    /// keyspace uses only the first N owners, so every prefix must be spread over zones.
     fn is_in_order(&self, slot: u32, node: u32) -> bool {
         let start = slot as usize / self.layout.width * self.layout.width;
         let mut row = self.table[start..start + self.layout.width].to_vec();
@@ -251,10 +250,8 @@ impl<'a> Rebalance<'a> {
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
 
-    /// Assigns an underloaded node to each vacant entry in the partitions' owner lists.
-    ///
-    /// Runs two passes. The first pass also balances positions: for example, a node may become a partition's second
-    /// owner only if it is the second owner of too few partitions. The second pass ignores positions.
+    /// Assigns an underloaded node to each vacancy in the owner lists. It first tries to balance positions too: a
+    /// vacancy for a second owner goes to a node that is too rarely second.
     fn fill_open(&mut self) {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
@@ -315,12 +312,12 @@ impl<'a> Rebalance<'a> {
         }
     }
 
-    /// Finds and applies the cheapest chain of partition moves (an augmenting path). Returns `None` if there is no
-    /// chain, or if the search reached its work limit.
+    /// Finds and applies the cheapest chain of partition moves that ends at an underloaded node (an augmenting path).
+    /// For example, overloaded A passes a partition to B, and B passes another to underloaded C. A chain may also start
+    /// at a vacancy in an owner list.
     ///
-    /// A chain starts at a vacant entry of an owner list, or at an overloaded node. It ends at an underloaded node.
-    /// Each node in the chain takes over one partition from the previous node. A move costs 1 if it adds a data
-    /// transfer, and 0 otherwise. So the search is a 0-1 breadth-first search.
+    /// A move costs 1 if it adds a data transfer and 0 otherwise, so this is a 0-1 breadth-first search. Returns `None`
+    /// if it finds no chain within its work limit.
     fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
         let mut search = Search::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
@@ -353,11 +350,8 @@ impl<'a> Rebalance<'a> {
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
-    /// Rebalances more partitions along `path`, a chain of nodes in which each node passes a partition to the next.
-    /// Searching for a new chain for each partition would be too slow when thousands of partitions move.
-    ///
-    /// A chain's cost is its number of data transfers. The repeated moves make no other chain cheaper, so `path`
-    /// remains the cheapest.
+    /// Moves more partitions along the chain of nodes `path`, because a new search for each partition would be too
+    /// slow. These moves make no other chain cheaper, so `path` remains the best.
     fn repeat(&mut self, path: &[Step], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
@@ -390,9 +384,8 @@ impl<'a> Rebalance<'a> {
         (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
     }
 
-    /// Extends the search for the cheapest chain of partition moves by one move. Tries each cluster node as the new
-    /// owner of the replica `slot`. Queues the node if this chain needs fewer data transfers than the node's best chain
-    /// so far.
+    /// One step of the search: tries each node as the new owner of the replica `slot`, and queues those that are now
+    /// reached at a lower cost.
     fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
@@ -415,8 +408,8 @@ impl<'a> Rebalance<'a> {
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
     }
 
-    /// Whether the augmenting path to `node` already moves the partition that `slot` belongs to. A path may move each
-    /// partition only once. `slot` is an index into the concatenated owner lists of all partitions.
+    /// Whether the chain of moves to `node` already includes the partition of `slot`. A chain may move each partition
+    /// only once.
     fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
@@ -433,13 +426,12 @@ impl<'a> Rebalance<'a> {
 struct Search {
     /// For each node, the cost of the cheapest known chain of partition moves to that node, in data transfers.
     cost: Vec<u32>,
-    /// The back pointers of the search for the cheapest chain of partition moves. For each cluster node, holds the
-    /// replica that the node receives at the end of its cheapest known chain, as an index into the table of owners.
+    /// Back pointers: for each node, the replica that it receives in its cheapest known chain of moves, as an index
+    /// into the table of owners.
     taken: Vec<Option<u32>>,
     queue: VecDeque<(u32, u32)>,
     done: Vec<bool>,
-    /// The best result so far of the search for a chain of partition moves: the underloaded cluster node that can gain
-    /// a partition with the fewest data transfers.
+    /// The underloaded node found so far that can gain a partition with the fewest data transfers.
     found: Option<u32>,
 }
 

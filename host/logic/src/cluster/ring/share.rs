@@ -34,8 +34,7 @@ pub(super) struct Layout {
     weights: Vec<u64>,
 }
 
-/// Limits on how many of a partition's owners may be in each zone, for one replication factor N. The ring may list more
-/// than N owners per partition; the limits apply to the first N.
+/// Limits on how many of a partition's first N owners may be in each zone.
 #[derive(Debug)]
 pub(super) struct Spread {
     /// For each zone, how many owners every partition must have in that zone. This is 0 unless the cluster has fewer
@@ -109,8 +108,7 @@ impl Layout {
         self.zone_of[node as usize] as usize
     }
 
-    /// Returns the minimum and maximum number of a partition's owners per zone that spread the owners most evenly.
-    /// `prefix` is the replication factor: a keyspace uses that many nodes from the start of a partition's owner list.
+    /// Returns the per-zone minimum and maximum that spread a partition's first `prefix` owners most evenly.
     pub(super) fn spread(&self, prefix: usize) -> Spread {
         let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
@@ -131,8 +129,7 @@ impl Layout {
                 || spread.low.iter().enumerate().all(|(zone, &low)| count(zone) >= usize::from(low)))
     }
 
-    /// Counts how many owners before index `i` in a partition's owner list (`row`) are in the same zone as the owner at
-    /// `i`.
+    /// Counts the owners before `row[i]` that are in the same zone as it.
     pub(super) fn rank(&self, row: &[u32], i: usize) -> usize {
         row[..i].iter().filter(|&&other| self.zone(other) == self.zone(row[i])).count()
     }
@@ -146,12 +143,10 @@ impl Layout {
         })
     }
 
-    /// Computes each node's quota: the number of partitions that the node should own at the replication factor
-    /// `prefix`. A keyspace uses that many nodes from the start of a partition's owner list.
+    /// Computes how many partitions each node should own at the replication factor `prefix`.
     ///
-    /// `kept` has the number of partitions that each node owns now. Rounding favours those numbers, to avoid moving
-    /// data. `max` optionally limits each quota to the node's quota at a larger replication factor, because lowering
-    /// the factor only removes owners.
+    /// To avoid moving data, rounding favours `kept`, the current counts. `max` holds the quotas at a larger factor,
+    /// which act as caps: lowering the factor only removes owners.
     pub(super) fn quotas(&self, prefix: usize, kept: &[u64], max: Option<&[u64]>) -> Vec<u64> {
         let shares = self.shares(prefix);
         let spread = self.spread(prefix);
@@ -185,9 +180,8 @@ impl Layout {
         quotas
     }
 
-    /// Computes each zone's and each node's fractional share of the replicas, counting the first `prefix` owners of
-    /// each partition. Shares are proportional to weights, except that each zone must stay within its minimum and
-    /// maximum number of replicas.
+    /// Computes the fractional number of replicas for each zone and node at the replication factor `prefix`. Shares are
+    /// proportional to weights, within each zone's limits.
     fn shares(&self, prefix: usize) -> Shares {
         let spread = self.spread(prefix);
         let cap = (self.partitions as u64) << SHARE_BITS;
@@ -225,9 +219,8 @@ fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
     u64::try_from(share).map_or(cap, |share| share.min(cap))
 }
 
-/// Finds by binary search the lowest `level` for which the caller's predicate `enough` is true. A node's share of the
-/// partitions is `level` times its weight, but at most `cap`. The search ends at the level that gives `cap` partitions
-/// to a node of weight 1.
+/// Binary search for the lowest `level` (partitions per unit of node weight) that is `enough`. The search stops where a
+/// node of weight 1 gets the maximum share, `cap`.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
     let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
     while low < high {

@@ -88,8 +88,8 @@ proptest! {
         let ring = cluster.solve(8, width, None);
         let again = cluster.solve(8, width, Some(&ring));
         prop_assert_eq!(moved(&ring, &again, width), 0, "the sets of owners");
-        // Recomputing the ring for the same nodes keeps each partition's owners, but may reorder them. A keyspace that
-        // uses only the first few owners must then move data. Allow that for at most 5 % of its replicas.
+        // Recomputing an unchanged ring may reorder owners, which moves data for keyspaces with a smaller N. At most 5
+        // % of their replicas may move.
         for n in 1..width {
             let (moved, slots) = (moved(&ring, &again, n), 256 * u64::from(n));
             prop_assert!(moved * 20 <= slots, "{moved} of {slots} slots of the first {n} owners");

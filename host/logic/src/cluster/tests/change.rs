@@ -156,9 +156,8 @@ fn a_replacement_node_gets_the_partitions_of_the_dead_node() {
     check_removed(&state);
 }
 
-/// A member that was declared dead may in fact still serve reads with the old ring. It could form a read quorum with
-/// one live member that also uses the old ring. So the ring change must wait until that live member has switched to the
-/// new ring.
+/// A member that was declared dead may still be running, and form a read quorum on the old ring with one live member.
+/// So the ring change must wait until that live member has switched too.
 #[test]
 fn a_member_declared_dead_during_a_change_counts_as_silent() {
     let mut state = formed();
@@ -331,14 +330,12 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     // Node 1 starts five times, with boot ids 12 to 16. The cluster never accepts boots 13 and 14. The cluster accepts
     // boot 15, but the node restarts before it has stored that fact.
     apply(&mut state, &[opened(11, 0, &[12]), opened(12, 0, &[13, 14, 15]), opened(12, 0, &[13, 14, 15, 16])]);
-    // Each start of a node stores a new boot id in its data directory; the latest one here is 16. A backup of the
-    // directory lacks that id, so the cluster must refuse a start from the backup.
+    // The cluster must refuse a start from a backup. It detects one by the lack of the latest boot id, 16.
     for copy in [opened(11, 9, &[17]), opened(12, 9, &[13, 14, 15, 17]), opened(15, 9, &[18, 19, 20, 17])] {
         is_refused(&state, &copy);
     }
-    // Let the node report to tombstone GC that all its writes up to some epoch (here 30) have ended. Other nodes may
-    // then purge tombstones. So the cluster must refuse a restart of the node from an older backup: the backup may lack
-    // those tombstones, and would bring deleted values back.
+    // An old backup could bring deleted values back once their tombstones are purged. So after the node lets GC advance
+    // to epoch 30, the cluster must refuse a restart from an earlier backup.
     state.epoch = Epoch(40);
     let watermark = Watermark { epoch: Epoch(30), clock: Hlc(1) };
     let incarnation = state.members[&NodeId(1)].incarnation;

@@ -108,8 +108,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;
                 assert!(sets(bits(then.n), then.r).all(|reads| reads & holds != 0), "{now:?} to {then:?}: {wrote:b}");
-                // A write from before the change must be on at least W owners under the new settings. The next change
-                // of N, R or W assumes that every acknowledged write is on W owners.
+                // Old writes must reach the new W too, because the next change of N, R or W relies on that.
                 let holders = (holds & bits(then.n)).count_ones();
                 assert!(holders >= u32::from(then.w), "{now:?} to {then:?}: {wrote:b}");
             }
@@ -197,8 +196,7 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     apply(&mut state, &[alter(3, 1, 2)]);
     complete(&mut state);
     assert_eq!((has(&state), state.keyspace("other").unwrap().1.w, state.due()), ((3, 1, 2), 3, None));
-    // Begin to reconfigure the keyspace from R = 1, W = 2 to R = 2, W = 2. Altering it to R = 1, W = 1 then cancels the
-    // increase of R, and lowers W at once.
+    // A request for R = 1, W = 1 cancels an unfinished increase of R to 2, and lowers W at once.
     apply(&mut state, &[alter(3, 2, 2)]);
     begin_copies(&mut state);
     apply(&mut state, &[alter(3, 1, 1)]);
@@ -214,8 +212,8 @@ fn a_change_to_larger_quorums_can_be_cancelled_while_owners_are_down() {
     assert!(state.change.is_some(), "the change that lowers R continues");
 }
 
-/// Tests that a node with outdated R and W settings still reads every acknowledged write. The node may have missed any
-/// number of those changes of R and W that take effect immediately. The current settings must have R + W > N.
+/// A node that missed changes of R and W must still read every acknowledged write, if now R + W > N. Covers any series
+/// of changes that take effect immediately.
 #[test]
 fn no_series_of_alters_breaks_the_reads_of_an_outdated_node() {
     let all = || (1..=3).flat_map(|r| (1..=3).map(move |w| Copies { n: 3, r, w }));

@@ -56,9 +56,8 @@ fn an_epoch_closes_at_the_lowest_clock_once_all_members_are_drained() {
 fn a_clock_reported_for_a_later_epoch_does_not_count_for_an_earlier_one() {
     let mut state = formed();
     must(&mut state, [drained(1, 12, 300), drained(2, 10, 90), drained(3, 10, 95)]);
-    // In this test, tombstone GC has reached epoch 10, and needs a lower bound for the timestamps of all writes in
-    // later epochs. Node 1 has only promised timestamps above 300 for its writes after epoch 12. Its writes in epochs
-    // 11 and 12 may have lower timestamps, so the bound stays zero.
+    // GC is at epoch 10, but node 1's lower bound on timestamps (300) holds only after epoch 12. So the watermark's
+    // clock stays zero.
     assert_eq!(state.closed(), watermark(10, 0));
     must(&mut state, [drained(2, 12, 280), drained(3, 13, 400)]);
     assert_eq!(state.closed(), watermark(12, 95), "the report of n3 for epoch 10 counts");
@@ -87,7 +86,7 @@ fn closing_an_epoch_waits_for_joining_members_but_not_for_dead_ones() {
     assert_eq!(state.closed(), watermark(10, 90));
 }
 
-/// A cluster of three nodes in epoch 20. All have reported to tombstone GC that their writes up to epoch 10 have ended.
+/// Three nodes in epoch 20, none of which still has a write in flight from epoch 10 or earlier.
 fn closed() -> State {
     let mut state = formed();
     must(&mut state, [drained(1, 10, 100), drained(2, 10, 90), drained(3, 10, 95)]);
@@ -123,9 +122,8 @@ fn the_slowest_owner_decides_the_watermark_of_a_partition() {
     assert_eq!(state.watermark(P0), watermark(11, 200));
 }
 
-/// Builds a cluster that is moving data to a fourth member. Tombstone GC has progressed so far that owners refuse
-/// writes from epoch 10 and earlier. Returns the cluster, one moving partition, and that partition's old and new
-/// owners.
+/// Builds a cluster that is moving data to a fourth member, and refuses writes from epochs up to 10. Also returns a
+/// moving partition and its old and new owners.
 fn moving() -> (State, PartitionId, Vec<NodeId>) {
     let mut state = closed();
     must(&mut state, [open(4, 41)]);
@@ -197,8 +195,8 @@ fn drained_at(node: u64, epoch: u64, wall_ms: u64) -> Entry {
     Entry::DrainedAt { node: NodeId(node), incarnation: Incarnation(1), watermark: watermark(epoch, 0), wall_ms }
 }
 
-/// Test helper: makes all three members report to tombstone GC that they have finished all writes that began two or
-/// more cluster epochs ago. `walls_ms` holds the wall clock time that each member reports.
+/// Makes all three members report to tombstone GC that their writes from two or more epochs ago have ended. `walls_ms`
+/// holds their wall clocks.
 fn close(state: &mut State, walls_ms: [u64; 3]) -> Option<Horizon> {
     let epoch = state.epoch.0 - 2;
     must(state, (1..).zip(walls_ms).map(|(node, wall_ms)| drained_at(node, epoch, wall_ms)));
@@ -235,8 +233,8 @@ fn the_causal_horizon_is_two_closings_behind() {
         (state.epoch.0 - 2, close(&mut state, [0; 3]).unwrap().causal.0)
     };
     assert_eq!([1; 6].map(&mut next), [(19, 0), (20, 0), (21, 0), (22, 0), (23, 19), (24, 20)]);
-    // Tombstone GC purges causal keyspaces only up to an older epoch. When the cluster advances by 100 epochs at once,
-    // that limit must not follow immediately: a write from any of those epochs may still be in progress.
+    // After a jump of 100 epochs, the purge limit of causal keyspaces must lag behind: writes from those epochs may
+    // still be in progress.
     assert_eq!([100, 1, 1, 2].map(&mut next), [(124, 22), (125, 22), (126, 24), (128, 124)]);
 }
 

@@ -18,8 +18,8 @@ fn set_state(state: &mut State, node: u64, member_state: MemberState) {
     state.members.get_mut(&NodeId(node)).unwrap().state = member_state;
 }
 
-/// Returns the set of Raft voters that the leader would switch to from `voting`, or `None` for no change. All nodes
-/// count as reachable, but only the nodes in `follows` have caught up with the Raft log.
+/// Returns the Raft voters that should replace `voting`, or `None` for no change. All nodes are reachable, but only
+/// those in `follows` have caught up with the log.
 fn next(voting: &[u64], zones: &[&str], follows: &[u64]) -> Option<BTreeSet<NodeId>> {
     in_zones(zones).next_voters(&set(voting), |node| follows.contains(&node.0), |_| true)
 }

@@ -180,9 +180,8 @@ fn a_newer_late_answer_repairs_the_owners_of_the_quorum() {
     assert_eq!(take_repairs(&mut op), [(ME, false, vec![6]), (N3, false, vec![6])]);
 }
 
-/// Read repair sends each version in its own message. It also sends the dots of overwritten versions, so that the owner
-/// deletes those versions. The dots must go only to an owner that lacks just one version. Otherwise the owner could
-/// delete an old version whose replacement is lost in transit.
+/// Read repair must not delete an old version whose replacement may be lost in transit. Each version travels in its own
+/// message, so the dots to delete go only to an owner that lacks just one.
 #[test]
 fn superseded_dots_are_sent_with_the_last_missing_version() {
     let mut op = ReadOp::new(key("k"), [ME, N2, N3], 3, formed(1, (1, 1, 1)).keyspaces[&CARTS].policy());

@@ -5,9 +5,8 @@ use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
 
-/// The number of changes to anti-entropy digests that a node logs for each full-size checkpoint that it writes. A
-/// checkpoint is a snapshot of one keyspace's digests in one partition. Its full size is 48 KiB, which averages about
-/// 24 bytes per change. A smaller checkpoint needs proportionally fewer changes.
+/// A node writes one full-size snapshot of digests (48 KiB) per this many digest changes: about 24 bytes per change.
+/// Smaller snapshots are written proportionally more often.
 pub const FLUSH_EVERY: usize = 2_048;
 
 /// Maximum number of anti-entropy digests for one keyspace in one partition. Each bucket (hash range) of the partition
@@ -66,11 +65,10 @@ impl Page {
         if epoch.0.saturating_add(1) < self.newest().0 { Epoch(0) } else { epoch }
     }
 
-    /// Adds to `into` the anti-entropy digests of the records that `age` selects. `age` selects by the cluster epoch of
-    /// the write: the epoch `current`, the previous epoch, all older epochs, or all epochs.
+    /// Adds the digests of the records that `age` selects to `into`. `age` is relative to the epoch `current`.
     ///
-    /// Returns false if `self` has digests of an epoch after `current`, unless `age` selects all epochs. Only the
-    /// latest two epochs have separate digests, so the requested ones may be impossible to separate.
+    /// Returns false if `self` has records newer than `current`, because the requested epochs may already be merged.
+    /// `Age::Any` always succeeds.
     pub(super) fn add_to(&self, current: Epoch, age: Age, into: &mut BucketDigests) -> bool {
         if self.newest() > current && age != Age::Any {
             return false;
@@ -86,9 +84,8 @@ impl Page {
         true
     }
 
-    /// Returns the digests as (epoch, digests) pairs, in storage order. The first pair is labelled epoch 0, and holds
-    /// the summed digests of all epochs before the latest two. Up to two more pairs follow, one for each of the latest
-    /// two epochs.
+    /// Returns the digests by epoch, in storage order: first the sum of all old epochs, labelled epoch 0, then up to
+    /// two latest epochs.
     pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
@@ -105,17 +102,15 @@ impl Page {
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
-    /// Returns the cost of writing a snapshot of these anti-entropy digests to disk. The unit is digest updates: each
-    /// update adds one to the budget for snapshots. A larger snapshot costs more, so the snapshot bytes per update stay
-    /// bounded.
+    /// Returns how many digest updates pay for one snapshot of these digests. Larger snapshots cost more, which bounds
+    /// the bytes written per update.
     pub(super) fn cost(&self) -> usize {
         let digests = self.base.weight() + self.epochs.iter().map(|(_, digests)| digests.weight()).sum::<usize>();
         (FLUSH_EVERY * (PAGE_COST + digests)).div_ceil(PAGE_DIGESTS_MAX).min(FLUSH_EVERY)
     }
 
-    /// Builds the anti-entropy digests of one keyspace in one partition from their stored form. The first element of
-    /// `parts` covers the records of all old cluster epochs. Up to two more cover the latest two epochs. Returns `None`
-    /// unless there are one to three elements.
+    /// Builds the digests from their stored `parts`: one for all old epochs, then up to two for the latest epochs. Any
+    /// other number of parts gives `None`.
     pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;

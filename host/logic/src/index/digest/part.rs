@@ -79,8 +79,7 @@ impl Part {
         sparse.iter().copied().chain(dense)
     }
 
-    /// Returns the number of bucket digests that `self` holds in memory. It estimates how many digests a snapshot of
-    /// `self` writes to disk.
+    /// The number of bucket digests in memory, as an estimate of the cost of writing a snapshot.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Sparse(sparse) => sparse.len(),

@@ -12,13 +12,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
 
-/// The overhead of one entry in the on-disk log of changes to anti-entropy digests, as an equivalent number of changes.
-/// Logged changes trigger snapshots, which shorten the log. Without this overhead, many small commits would trigger too
-/// few snapshots to keep the log bounded.
+/// Each entry of the digest log counts as this many extra changes towards the next snapshot. Otherwise many small
+/// commits would grow the log faster than snapshots trim it.
 const ENTRY_COST: usize = 3;
 
-/// The minimum number of entries to delete at once from the on-disk log of changes to anti-entropy digests. An entry
-/// can be deleted when snapshots of the digests include all its changes.
+/// The on-disk log of digest changes is trimmed once snapshots have made this many entries obsolete.
 const TRIM_EVERY: u64 = 1_024;
 
 /// While the digests are recomputed from the records, progress is reported once per this many records.
@@ -44,8 +42,7 @@ struct Staged {
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
     pages: BTreeMap<PageId, Page>,
-    /// The (partition, keyspace) pairs whose digests have changed since their last snapshot on disk. Ordered by the
-    /// first commit that changed them.
+    /// The (partition, keyspace) pairs whose digests have changed since their last snapshot, oldest change first.
     dirty: BTreeSet<(u64, PageId)>,
     /// Whether the store contains the marker key which says that the stored anti-entropy digests match the records.
     marked: bool,
@@ -183,9 +180,8 @@ impl DigestTable {
         self.copies.get(&keyspace).copied()
     }
 
-    /// Returns the storage batch that persists `deltas`, the changes to the anti-entropy digests. The digests are
-    /// stored as snapshots plus a log of later changes. The batch appends to that log, writes any snapshots that are
-    /// due, and deletes log entries that the snapshots cover.
+    /// Returns the storage batch that appends `deltas` to the digest log. The batch also writes any snapshots that are
+    /// due, and trims the log.
     pub fn stage(&mut self, deltas: Vec<Delta>) -> Batch {
         debug_assert!(self.staged.is_none(), "the previous stage was not finished");
         let mut batch = Vec::new();
@@ -213,8 +209,7 @@ impl DigestTable {
             batch.push(Change::DeleteRange { table: Table::Digests, start, end });
             trimmed = needed;
         }
-        // `credit` counts the digest updates that have not yet been spent on writing a snapshot of the digests. Cap it,
-        // so that it does not accumulate while no snapshot is needed.
+        // Cap the budget for writing snapshots, so that it does not pile up while none is needed.
         let credit = credit.min(FLUSH_EVERY);
         self.staged = Some(Staged { deltas, flushed, credit, trimmed });
         batch
@@ -248,10 +243,10 @@ impl DigestTable {
         }
     }
 
-    /// Returns the anti-entropy digest of each bucket, over the records that `range` selects.
+    /// Returns each bucket's digest of the records that `range` selects.
     ///
-    /// Returns `None` if this node has records from a cluster epoch after `range.epoch`. A node keeps separate digests
-    /// only for its latest two epochs, so it may be unable to separate the requested ones.
+    /// Returns `None` if this node has records newer than `range.epoch`. Only the latest two epochs have separate
+    /// digests, so the requested ones may already be merged.
     #[must_use]
     pub fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         let mut digests = zeroed();
@@ -303,8 +298,8 @@ impl DigestTable {
         self.pages.get(&(partition, keyspace))?.first_filled(bucket)
     }
 
-    /// Returns the first partition that still has anti-entropy digests of a dropped keyspace. A keyspace counts as
-    /// dropped if its id is below `next`, the first unassigned id, and the last `set_keyspaces` call did not list it.
+    /// Returns the first partition that still has digests of a dropped keyspace. Ids from `next` on are not assigned
+    /// yet, so they don't count as dropped.
     #[must_use]
     pub fn dropped(&self, next: KeyspaceId) -> Option<PartitionId> {
         let is_dropped = |keyspace: KeyspaceId| keyspace < next && self.copies(keyspace).is_none();

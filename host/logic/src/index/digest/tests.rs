@@ -12,8 +12,8 @@ use crate::testing::{COPIES, Disk, FIRST, FakeResolver, PARTITION_BITS, formed, 
 use bytes::Bytes;
 use proptest::prelude::*;
 
-/// Returns the bucket digests for every request that anti-entropy could make. A request names a partition, a minimum
-/// replication factor, and how many cluster epochs ago the records were written.
+/// Returns the bucket digests that anti-entropy would get for each combination of partition, minimum replication factor
+/// and record age.
 fn all(digests: &DigestTable, current: u64) -> Vec<(Range, Option<BucketDigests>)> {
     let ranges = (0..1 << PARTITION_BITS).flat_map(|partition| {
         (2..=3).flat_map(move |copies_min| {
@@ -261,9 +261,8 @@ fn the_delta_log_stays_short_and_recovers_at_any_point() {
         }
     }
     assert_matches_records(&disk, 5);
-    // Check that the on-disk log of digest changes stays bounded under many small commits. Snapshots of the digests
-    // shorten the log, and are due after a number of changes. Each commit here counts as 4 changes: 1 real change, plus
-    // 3 for the overhead of its log entry.
+    // The digest log must stay bounded under many small commits. Each commit counts as 4 changes towards the next
+    // snapshot: 1 real change, plus 3 for log overhead.
     for i in 0..12_000u64 {
         let _ = merge_writes(disk.ports(&FakeResolver::Work), &[write(1, 1, 40_001 + 2 * i, 5)]);
     }

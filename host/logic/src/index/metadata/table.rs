@@ -46,13 +46,12 @@ struct Single {
     /// (incarnation), and the version's epoch. [`ORIGIN_BITS`] has their bit widths.
     origin: u64,
     expires_s: u32,
-    /// The value's size in bytes plus 2, or 1 for a tombstone. An empty value is stored as 2, and 0 is unused.
+    /// 1 for a tombstone; otherwise the value's size in bytes plus 2.
     size: NonZeroU32,
 }
 
-/// The bit widths of three numbers that the metadata cache packs into one `u64`: the id of the node that wrote a
-/// version, that node's boot number, and the cluster epoch of the write. If one does not fit, the record gets an
-/// unpacked cache entry.
+/// The bit widths of a version's node id, boot number and epoch when packed into one `u64`. If one does not fit, the
+/// cache stores the entry unpacked.
 const ORIGIN_BITS: [u32; 3] = [22, 18, 24];
 
 fn pack(numbers: [u64; 3]) -> Option<u64> {
@@ -217,9 +216,8 @@ impl MetaTable {
         found.map(|position| *position as usize)
     }
 
-    /// Evicts cache entries in roughly FIFO order until at most `bytes` are in use. Removal works like `swap_remove`:
-    /// the newest entry takes the index of the evicted one. So the eviction cursor (`hand`) then advances, to avoid
-    /// evicting the newest entry next.
+    /// Evicts entries in roughly FIFO order until at most `bytes` are in use. A removal moves the newest entry into the
+    /// freed slot, so the cursor `hand` steps past that slot.
     fn evict_to(&mut self, bytes: usize) {
         while self.bytes > bytes {
             let position = if self.hand + 1 < self.entries.len() { self.hand } else { 0 };

@@ -104,11 +104,10 @@ struct Remaining {
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
     Fetch,
-    /// This node no longer owns the partition, and sends its records to a current owner. The `u8` selects the keyspaces
-    /// to send: those with at least this replication factor. Keyspaces with a lower factor have fewer owners.
+    /// This node no longer owns the partition, and sends its records to a current owner. Covers only the keyspaces with
+    /// at least this replication factor.
     HandOver(u8),
-    /// Tombstone GC syncs the records of the partition's owners. It must do so before it purges the tombstones that
-    /// were written up to this cluster epoch.
+    /// Tombstone GC needs the owners in sync before it purges the tombstones written up to this cluster epoch.
     Gc(Epoch),
 }
 
@@ -135,8 +134,8 @@ pub(crate) struct AntiEntropy {
     pairs: BTreeMap<Pair, u8>,
     due: BTreeSet<(MonoUs, Pair)>,
     demands: Demands,
-    /// The (partition, other owner) pairs with missed writes that no hint covers. Anti-entropy compares them first, as
-    /// soon as the other owner is reachable, and until a comparison succeeds.
+    /// The (partition, other owner) pairs with missed writes that hinted handoff won't deliver. Anti-entropy repairs
+    /// these first, and retries until it succeeds.
     missing: MissedWrites,
     drifting: BTreeSet<Pair>,
     disputes: Disputes,
@@ -159,8 +158,8 @@ impl Node {
         SyncStats { demanded, running, drifting, ..self.anti_entropy.stats }
     }
 
-    /// Notes that a client wrote to a partition. For the next `sync_quiet_ms`, periodic anti-entropy skips the
-    /// partition's newest records: those written since the cluster epoch last changed.
+    /// Notes a client write to a partition. Periodic anti-entropy then skips the partition's records of the current
+    /// epoch for `sync_quiet_ms`.
     pub(crate) fn sync_note_write(&mut self, now: MonoUs, partition: PartitionId) {
         self.anti_entropy.last_write.insert(partition, now);
     }
@@ -300,8 +299,8 @@ impl Node {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
             Purpose::Fetch => (shared, comparable, Epoch(0)),
-            // A former owner that hands a partition over receives no records, so it can't get purged records back. It
-            // therefore need not have purged the same tombstones as the recipient.
+            // A handover only sends records, so it can't bring purged ones back to this node. The two nodes need not
+            // have purged alike.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             Purpose::Gc(closed) => (shared, comparable, closed),
         };
@@ -523,8 +522,8 @@ impl Node {
     fn sync_failed(&mut self, step: &Step<'_>, tag: Tag) {
         let Some(Running { pair, remaining, .. }) = self.anti_entropy.running.get(&tag) else { return };
         match remaining.demanded {
-            // This anti-entropy comparison timed out, which takes much longer than a refusal by the peer. So keep only
-            // a quarter of its remaining retries, to limit the total time.
+            // A timeout takes much longer than a refusal. Keep only a quarter of the remaining retries, to limit the
+            // total time.
             Some(retries @ 1..) => self.anti_entropy.demands.postpone(step.now.mono_us, *pair, retries / 4),
             Some(0) => self.anti_entropy.stats.given_up += 1,
             None => {}
@@ -557,12 +556,10 @@ impl Node {
         }
     }
 
-    /// Computes the hash with which two owners check, before anti-entropy, that they use the same conflict resolvers.
-    /// It covers the keyspaces that both store: those with a replication factor of at least `copies_min`. If this node
-    /// lacks a resolver plugin, it also hashes its own id, so that the check fails with every peer.
+    /// Hashes the resolvers of all keyspaces with N >= `copies_min`, even empty ones. Two owners run anti-entropy only
+    /// if their hashes match. They are in the same epoch, so they know the same keyspaces.
     ///
-    /// Empty keyspaces are hashed too, which avoids counting records. Both owners know the same keyspaces, because
-    /// anti-entropy runs only between nodes with the same version of the cluster configuration.
+    /// A node that lacks a resolver plugin mixes in its own id, so that it matches no peer.
     fn sync_plugins_hash(&self, resolve: &dyn Resolve, copies_min: u8) -> u64 {
         let shared = self.state.keyspaces.iter().filter(|(id, _)| self.state.copies_max(**id) >= copies_min);
         shared.fold(0, |hash, (id, keyspace)| {
@@ -581,8 +578,8 @@ impl Node {
     }
 }
 
-/// Whether this node lacks a plugin that the keyspace needs to resolve conflicts during writes. Returns `false` for a
-/// missing CRDT plugin or merge-on-read plugin, because anti-entropy stores versions without running those.
+/// Whether this node lacks the resolver plugin that the keyspace runs on writes. CRDT and merge-on-read plugins don't
+/// count, because anti-entropy never runs them.
 fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
     let resolver = keyspace.policy().resolver;
     keyspace.role.resolves_on_write() && resolver != ResolverHash::NONE && !resolve.has(resolver)

@@ -30,9 +30,8 @@ pub(super) fn moves(layout: &Layout, old: &Ring, new: &Ring) -> u64 {
     now.iter().zip(&before).map(|(now, before)| now.iter().filter(|n| !before.contains(n)).count() as u64).sum()
 }
 
-/// Searches for a negative cycle in the min-cost flow graph: a set of owner changes that reduces the data to move. The
-/// changes preserve each node's number of replicas, and keep the replicas spread over zones. Each change is (partition,
-/// node, flag). The flag is `true` to add the node as an owner, and `false` to remove it.
+/// Looks for owner changes that give an equally balanced ring with less data to move (a negative cycle in min-cost
+/// flow). `(partition, node, true)` adds an owner, and `false` removes one.
 fn negative_cycle(layout: &Layout, before: &[Vec<usize>], now: &[Vec<usize>]) -> Option<Vec<(usize, usize, bool)>> {
     let (zones, partitions) = (layout.zones.len(), now.len());
     let spread = layout.spread(layout.width);

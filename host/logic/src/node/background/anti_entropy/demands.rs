@@ -56,11 +56,10 @@ impl Demands {
 }
 
 impl Node {
-    /// Whether a queued anti-entropy comparison of a partition with a peer may start.
+    /// Whether a queued comparison may start. It waits for the partition's pending tombstone purge, and for a running
+    /// comparison of the same pair.
     ///
-    /// The comparison waits for a pending tombstone purge of the partition. It also waits for a running comparison of
-    /// the same partition with the same peer. Both waits are short. If the peer is unreachable, the comparison starts
-    /// at once, so that it fails instead of staying queued.
+    /// With an unreachable peer it starts at once, so that it fails instead of staying queued.
     pub(super) fn sync_is_ready(&self, pair: &Pair) -> bool {
         !self.is_linked(pair.1) || !self.sync_is_running(*pair) && self.comparable_epoch(pair.0).is_some()
     }

@@ -18,8 +18,7 @@ const KEYS_MAX: u64 = 512;
 /// permanently. A few repeats are normal: an owner that has just joined, or lost its disk, gets the same record from
 /// several owners.
 const TIMES_MIN: u32 = 5;
-/// The timeout, in anti-entropy periods, of a record's count of repeated repairs. The count detects records on which
-/// the owners never agree. It is dropped if the record does not arrive again within the timeout.
+/// A record's count of repeated repairs expires after this many anti-entropy periods without another repair.
 const PERIODS: u64 = 4;
 
 /// A record that anti-entropy received from a peer, and how often it has arrived unchanged.

@@ -1,7 +1,6 @@
-//! Prioritizes anti-entropy for partitions where an owner missed writes that no hint covers.
+//! Runs anti-entropy first for partitions with missed writes that hinted handoff won't deliver.
 //!
-//! Such a partition is compared before all others, until a comparison succeeds. This module also tracks plugin drift:
-//! this node can't compare a partition with a peer because the two nodes use different resolver plugins.
+//! Also tracks plugin drift: two owners can't compare a partition if they use different resolver plugins.
 
 use super::{End, IN_PROGRESS, Pair, Running};
 use crate::model::id::{NodeId, PartitionId};
@@ -11,11 +10,9 @@ use crate::protocol::message::Tag;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
-/// The time of the next anti-entropy comparison for each (partition, peer) pair in which this node or the peer missed
-/// writes.
+/// When to run anti-entropy for each (partition, peer) pair with missed writes.
 ///
-/// One node that is down may cause thousands of pairs, and the event loop looks up the earliest time in every
-/// iteration. So `due` keeps each peer's partitions sorted by time.
+/// There may be thousands of pairs, so `due` sorts them by time for the event loop's frequent lookups.
 #[derive(Debug, Default)]
 pub(super) struct MissedWrites {
     at: BTreeMap<Pair, MonoUs>,
