@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// The interval between resizes of the metadata cache. After the cache shrinks, the allocator takes a second to return
-/// the memory to the operating system. An earlier check would still see high memory usage, and would shrink the cache
-/// again.
+/// The interval between resizes of the metadata cache. Freed memory takes a second to reach the OS, so checking sooner
+/// would shrink the cache twice.
 const PERIOD: Duration = Duration::from_secs(1);
 
 pub(super) fn log(budget: &Budget) {

@@ -144,7 +144,8 @@ async fn start(
     let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
         return Ok(());
     };
-    // Bind the peer port only after the store is open: other nodes would wait on a port that does not respond.
+    // Bind the peer port only after the store is open. Otherwise peers would connect and then hang while the store
+    // opens.
     let peer = Arc::new(bind("other nodes", listen.peer).await?);
     let peer_address = peer.local_addr()?;
     let gossip = UdpSocket::bind(peer_address).map_err(|error| bind_error("gossip (UDP)", peer_address, error))?;
@@ -355,10 +356,10 @@ impl Booted {
         })
     }
 
-    /// Loads the anti-entropy digests on a blocking thread. Missing or damaged digests are rebuilt from all records.
+    /// Loads the anti-entropy digests on a blocking thread, and rebuilds missing or damaged ones. Returns `None` if the
+    /// node stops meanwhile.
     ///
-    /// Also returns the keys whose damaged records a scrub has restored, and that must still be compared with the other
-    /// replicas. Returns `None` if the node is stopped during the load.
+    /// Also returns the keys that a scrub has restored but that still need checking against other replicas.
     async fn digests(
         &self,
         state: &State,

@@ -23,9 +23,8 @@ pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle
         while let Some(entry) = queue.recv().await {
             let member_state = log.watch().borrow().members.get(&me).map(|member| member.state);
             drains_since = drains_since.filter(|_| member_state == Some(MemberState::Leaving));
-            // Once the `Left` entry is committed, this node is out of the cluster and can't serve requests. So don't
-            // propose it until the `drain` period has passed. During that period, the node still serves requests but
-            // reports that it is not ready.
+            // Committing `Left` stops this node from serving requests. Delay it by `drain`, so that load balancers
+            // first see that the node is not ready.
             let waits = matches!(entry, Entry::Left { .. })
                 && !drain.is_zero()
                 && drains_since.get_or_insert_with(Instant::now).elapsed() < drain;

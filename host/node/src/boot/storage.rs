@@ -69,11 +69,9 @@ pub(super) async fn open(
         shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
     }
     let (engine, directory) = (options.engine, options.directory.clone());
-    // Open the storage engine at low thread priority, so that its compaction threads inherit that priority. Use normal
-    // priority in two cases:
-    // - The engine is a plugin, because client requests then wait for the plugin's thread.
-    // - A second engine is being tested beside the active one, because a low priority would distort the comparison of
-    //   their speeds.
+    // Open the engine at low priority, so that its compaction threads inherit it. There are two exceptions:
+    // - A plugin engine, because client requests wait for its thread.
+    // - A comparison with a shadow engine, because low priority would distort the timings.
     let compacts = options.shadow.is_none() && !matches!(options.engine, Engine::Component(_));
     let open = move || {
         let open = || mks_store::open_with_progress(&options, &adapters, &mut progress(lifecycle, stopped));

@@ -31,11 +31,10 @@ const RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Splits `socket` into a gossip sender and receiver. Must be called within a tokio runtime.
 ///
-/// `key` is the cluster key, and `cluster` is the cluster id. After each start, the node sends no gossip until the
-/// cluster has admitted it.
+/// The sender stays silent until the cluster has admitted this process.
 ///
 /// # Errors
-/// If the socket can't be set to non-blocking, or the system has no random bytes.
+/// Fails if the socket can't be set to non-blocking, or if the system has no random bytes.
 pub fn open(
     socket: StdUdpSocket,
     key: &ClusterKeys,
@@ -130,11 +129,10 @@ impl GossipReceiver {
         self.socket.local_addr()
     }
 
-    /// Waits for the next authentic datagram. Returns its sender, the sender's incarnation (restart counter) and the
-    /// payload. Other datagrams are counted and dropped. A flood can't starve other tasks, because each datagram uses
-    /// up some of tokio's cooperative budget.
+    /// Waits for the next authentic datagram, and returns its sender, the sender's incarnation and the payload. Invalid
+    /// datagrams are counted and dropped.
     ///
-    /// Cancel safe: a call that is dropped loses no datagram.
+    /// Cancel safe. Yields to other tasks even during a flood.
     pub async fn recv(&mut self) -> (NodeId, Incarnation, Bytes) {
         loop {
             match self.socket.recv_from(&mut self.buffer[..]).await {

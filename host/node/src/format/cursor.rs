@@ -62,8 +62,8 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
     end.map_or(&[], |end| &span.start[..end])
 }
 
-/// Encodes the token for the next page of a range read or scan. That page starts at the key `boundary`. The token is
-/// bound to the keyspace and direction of `span`, and for a range read also to its partition key.
+/// Encodes the token for the page that starts at `boundary`. It is valid only for the same keyspace and direction and,
+/// in a range read, the same partition key.
 #[must_use]
 pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
     Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])

@@ -23,7 +23,7 @@ pub struct Fault {
     pub needed: u8,
     /// The number of owners of the key.
     pub owners: u8,
-    /// The causal context token, if the error is a read that found no value. Empty for other errors.
+    /// For a "not found" error from a read, the causal context token. Empty for other errors.
     pub context: Bytes,
     /// For a "not found" error from a read, the client's updated session token. Empty for other errors.
     pub session: Bytes,

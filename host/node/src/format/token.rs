@@ -1,16 +1,14 @@
-//! Signs and verifies context tokens and session tokens. A context token holds a causal context, which identifies the
-//! versions of one key that a client has read.
+//! Signs and verifies context tokens and session tokens, with a secret derived from the cluster key.
+//!
+//! A context token names the versions of one key that a client has read. A forged one could supersede future writes,
+//! which would be lost. So its tag is a MAC over the format version, cluster, keyspace, key and context.
 //!
 //! ```text
 //! format version (1 byte) | context, as `mks_logic::model::context` encodes it | BLAKE3 tag (32 bytes)
 //! ```
 //!
-//! The tag is a MAC over the format version, the cluster, the keyspace, the key and the context. The MAC's secret is
-//! derived from the cluster key. A forged context could claim to supersede future writes, which would then be lost. So
-//! a node rejects a token that was modified, forged, or issued for another key or cluster.
-//!
-//! A session token is `format version (1 byte) | session | tag (4 bytes)` (see [`Session`]). Session tokens are signed
-//! too, because a timestamp in the token raises the timestamps of the session's later writes.
+//! A session token is `format version (1 byte) | session | tag (4 bytes)` (see [`Session`]). A forged one could inflate
+//! the timestamps of the session's later writes.
 
 use crate::format::cursor;
 use crate::format::keys::ClusterKeys;
@@ -137,8 +135,7 @@ impl Tokens {
     }
 }
 
-/// A signer for the tokens in the reply to one request: causal context tokens, the session token and the pagination
-/// token. The inner value is `None` if the reply needs no tokens.
+/// Signs the tokens in one reply: causal context, session and pagination. Holds `None` if the reply needs none.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
 
@@ -147,8 +144,7 @@ struct SignerState {
     tokens: Arc<Tokens>,
     cluster: u128,
     keys: Vec<Key>,
-    /// For a range read or scan, the pair (key range, whether the request is a scan). Pagination tokens are created
-    /// from this pair. `None` for all other requests.
+    /// For a range read or scan: its key range, and true if it is a scan. Needed for the pagination token.
     list: Option<(Span, bool)>,
     session: Option<Box<Session>>,
 }
@@ -156,8 +152,7 @@ struct SignerState {
 impl TokenSigner {
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
-        // Keys in CRDT keyspaces need no context token or session token, because those keyspaces have neither causal
-        // contexts nor session guarantees.
+        // CRDT keyspaces need no tokens: they have neither causal contexts nor session guarantees.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
             keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())

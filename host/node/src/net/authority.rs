@@ -1,14 +1,12 @@
-//! Rewrites `:authority` headers that hold a list of addresses, which the HTTP/2 library would reject. The node itself
-//! does not use the header.
+//! Rewrites `:authority` headers that hold a list of addresses. h2 would reject them with PROTOCOL_ERROR, and has no
+//! setting to allow them.
 //!
-//! Clients built on gRPC core (Python, C++, Ruby, PHP) accept several addresses, as in
-//! `ipv4:10.0.0.1:7400,10.0.0.2:7400`. They send the whole list as `:authority`, separated by a comma or, in older
-//! releases, by `%2C`. That is not a valid host and port, so h2 resets each call with PROTOCOL_ERROR before a service
-//! sees it. h2 has no setting for this. [`Authorities`] therefore rewrites the list in the received bytes before h2
-//! reads them: `10.0.0.1:7400,10.0.0.2:7400` becomes `10.0.0.1:7400-10-0-0-2-7400`.
+//! Clients built on gRPC core (Python, C++, Ruby, PHP) send such a list when they are given several nodes.
+//! [`Authorities`] edits the bytes before h2 reads them: `10.0.0.1:7400,10.0.0.2:7400` becomes
+//! `10.0.0.1:7400-10-0-0-2-7400`. Older clients send `%2C` for the comma. The node itself does not use the header.
 //!
-//! The rewrite preserves all lengths, so the framing and the HPACK dynamic tables of both sides stay valid.
-//! Huffman-coded authorities pass unchanged, because gRPC core does not Huffman-code this header.
+//! The length stays the same, so the framing and the HPACK tables stay valid. Huffman-coded values are left alone,
+//! because gRPC core does not Huffman-code this header.
 
 /// The length of an HTTP/2 frame header. The constants below describe its layout (RFC 9113, section 4.1).
 const HEAD_BYTES: usize = 9;
@@ -140,8 +138,8 @@ struct Block {
     /// The value of the HPACK integer that is being decoded. If the integer is a string's length, it then counts down
     /// as the string's bytes are read.
     number: usize,
-    /// One plus the bit position at which the next byte of a multi-byte HPACK integer is added.
-    /// Zero while no such integer is being decoded.
+    /// The shift for the next byte of a multi-byte HPACK integer, plus one. Zero means that no such integer is in
+    /// progress.
     shift: u32,
     huffman: bool,
     /// Whether the header being parsed is `:authority`. While the header's name is still incomplete, this is true if
@@ -267,9 +265,8 @@ mod tests {
         [&length, text.as_bytes()].concat()
     }
 
-    /// Builds the HPACK-encoded headers of a gRPC test call. If `by_name` is true, the header name `:authority` is
-    /// spelled out. Otherwise it is encoded as an index into the HPACK table, as the method and the scheme always are.
-    /// One extra header uses HPACK's never-indexed encoding.
+    /// Builds the HPACK headers of a gRPC test call. `by_name` spells out the name `:authority` instead of using its
+    /// table index.
     fn block(authority: &str, by_name: bool) -> Vec<u8> {
         let name = if by_name { [&[0x40][..], &string(":authority")].concat() } else { vec![0x41] };
         let path = [&[0x44][..], &string("/mks.v1.Kv/Get")].concat();

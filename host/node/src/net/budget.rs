@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Sleep, sleep};
 
-/// The size up to which a request or response counts as small. Large ones are rejected when the clients' buffers reach
-/// their memory limit. Small ones are still accepted, until the buffers reach twice that limit.
+/// Requests and responses up to this size are still accepted when the client buffers are at their memory limit, up to
+/// twice that limit.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
-/// If a receive timer fires more than this much too late, this node itself was stalled. The client is then not at
-/// fault, so its timeout restarts.
+/// A receive timeout that is noticed this late means that the node itself stalled. The client then gets another full
+/// timeout.
 const WAKE_MAX: Duration = Duration::from_secs(1);
 
 /// Limits the buffer memory of all client connections together. There are three pools, each with the same limit: partly
@@ -100,8 +100,7 @@ impl Drop for Share {
 
 /// Wraps a gRPC request body, and charges its buffered bytes to the memory budget.
 ///
-/// The charge covers the partly received message, and any earlier messages that arrived in the same chunk. The earlier
-/// messages are no longer charged once the gRPC service polls for more data, because it has consumed them by then.
+/// A message stays charged until it is complete and the service asks for more data.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,
@@ -178,8 +177,8 @@ impl MessageTimer {
                 );
                 return Poll::Ready(tonic::Status::deadline_exceeded(message));
             }
-            // Restart the timeout, because the delay may be this node's fault. The node was not reading when the
-            // timeout expired, so flow control may have kept the client from sending.
+            // This node was not reading when the timeout expired, so flow control may have blocked the client. Give the
+            // client another full timeout.
             self.sleep = None;
         }
     }

@@ -171,19 +171,17 @@ pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
     tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
 }
 
-/// Does a lingering close, for a client that may still be sending. Many clients read the response only after they have
-/// sent everything. An immediate close would make the operating system reset the connection and drop the response.
+/// Closes a connection whose client may still be sending. An immediate close would reset the connection, and the client
+/// could lose the response.
 ///
-/// Shuts down the write side, then discards incoming data until the client closes, is silent for [`LINGER_SILENCE`], or
-/// [`LINGER_MAX`] has passed.
+/// Discards incoming data until the client closes or is silent for [`LINGER_SILENCE`], but for at most [`LINGER_MAX`].
 pub(crate) async fn linger(mut stream: Stream) {
     if stream.shutdown().await.is_err() {
         return;
     }
     let mut dropped = vec![0; 64 << 10];
     let read = async { while let Ok(Ok(1..)) = timeout(LINGER_SILENCE, stream.read(&mut dropped)).await {} };
-    // Discard the client's data for a limited time. A timeout is not an error, because the connection is closed next
-    // anyway.
+    // Timing out is fine: the connection is about to be closed anyway.
     drop(timeout(LINGER_MAX, read).await);
 }
 

@@ -1,10 +1,7 @@
-//! Charges a response body to the memory budget until the body has been written to the client.
+//! Charges a response body to the memory budget until it has been written to the client. Handing it to the HTTP library
+//! is not enough, because the library buffers it.
 //!
-//! HTTP libraries buffer a whole body frame, even while flow control blocks sending. So each frame stays charged until
-//! its last byte is written.
-//!
-//! Each frame is handed to the library in smaller chunks, so that the node can see progress. A slow client still
-//! consumes chunks, but a stalled client does not.
+//! The body is handed over in small chunks, so that the node can tell a slow client from a stalled one.
 
 use super::unread::{Pool, Reservation, Unread, Unwritten};
 use bytes::Bytes;
@@ -14,8 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A response up to this size does not count towards the memory limit for unread responses. It adds little, because
-/// every open RPC already has about this much memory overhead.
+/// Responses up to this size are exempt from the memory limit, because every open RPC uses about this much anyway.
 const FREE_BYTES: usize = 8 << 10;
 const CHUNK_BYTES: usize = 128 << 10;
 
@@ -27,9 +23,8 @@ pub(crate) struct Outgoing<B> {
     /// The remainder of the current response body frame, which this wrapper still has to pass to the HTTP library for
     /// sending.
     rest: Bytes,
-    /// Whether the first frame of the response body has been sent. Only the first frame is exempt from the memory
-    /// budget, and only if it is small. A streaming response can have many frames, so exempting all small frames would
-    /// let it buffer too much.
+    /// Whether the body's first frame has been sent. A small first frame is exempt from the memory budget. Later frames
+    /// are not, because a stream could pile up many.
     has_begun: bool,
 }
 

@@ -1,8 +1,6 @@
-//! Rejects gRPC messages above the size limit. An ordinary call fails with a clear reason, and a `Kv.Session` stream
-//! continues without the message.
+//! Rejects oversized gRPC messages, discarding their bytes as they arrive.
 //!
-//! The prefix of a message states its length, so an oversized message is discarded as it arrives. For a session, the
-//! operation ids are parsed from the discarded bytes, so that the client gets an error for each operation.
+//! An ordinary call fails. A `Kv.Session` stream continues, and only the operations in that message fail.
 
 use crate::format::fault::{Fault, Reason};
 use bytes::Bytes;
@@ -28,9 +26,8 @@ impl Refused {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
     }
 
-    /// Removes and returns the operation ids and the "too large" error of each rejected message. The `Kv.Session`
-    /// handler sends these errors to the client. An empty message replaces each rejected one in the request stream, to
-    /// wake the handler.
+    /// Takes the operation ids and the error of each oversized message, for the `Kv.Session` handler to report. The
+    /// handler is woken by an empty message, which replaces the oversized one.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -41,8 +38,8 @@ impl Refused {
 pub(super) struct Bounded<B> {
     body: B,
     bytes_max: usize,
-    /// Collects the ids of operations in oversized messages, so that a `Kv.Session` stream can fail those operations
-    /// and continue. `None` for other gRPC methods, where an oversized message fails the whole call.
+    /// The ids of oversized operations on a `Kv.Session` stream, which fails only those operations. `None` for other
+    /// methods, which fail the whole call.
     refused: Option<Arc<Refused>>,
     /// The five-byte prefix of the current gRPC message. `seen` counts how many of its bytes have arrived.
     head: [u8; HEAD_BYTES],

@@ -27,8 +27,7 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-/// The path of the gRPC method `Kv.Session`, which handles oversized messages differently. In a session, only the
-/// operations in the oversized message fail. In other methods, the whole call fails.
+/// The path of `Kv.Session`, the only gRPC method whose call survives an oversized message.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -44,15 +43,11 @@ const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most concurrent calls on one connection.
 const STREAMS_MAX: u32 = 1_024;
-/// The per-connection limit on calls that the client cancelled before the server picked them up. Above this limit, the
-/// HTTP/2 library closes the connection, including all its `Kv.Session` streams.
-///
-/// The limit is high because a node that resumes after a pause finds many calls that have already timed out. A limit is
-/// still needed, because each such call keeps its headers in memory.
+/// A connection is closed if more than this number of cancelled calls wait to be accepted, because each holds memory.
+/// The limit is high because a node that resumes from a pause finds many calls that have timed out.
 const CANCELLED_MAX: usize = 16 * STREAMS_MAX as usize;
-/// The most stream resets that the HTTP/2 library sends on a connection before it closes the connection. The limit is
-/// high because well-behaved clients cause resets too. For example, when the server rejects a large message, up to 64
-/// of its frames may still be in flight ([`STREAM_WINDOW_BYTES`]). The library may answer each late frame with a reset.
+/// The server closes a connection after sending this many HTTP/2 stream resets. The limit is high because good clients
+/// cause resets too: a rejected message may have 64 frames in flight, and each may get one.
 const LATE_FRAMES_MAX: usize = 64 * STREAMS_MAX as usize;
 const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
@@ -62,8 +57,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The server lets a call run for at least this long. Admin requests need this time even if the configured maximum for
-/// client deadlines is shorter.
+/// The minimum server-side timeout of a call. Admin requests need this long, even if client deadlines are capped lower.
 const OPERATOR_WAIT: Duration = Duration::from_secs(60);
 /// The server's timeout for a call is the longest allowed client deadline plus this margin. The margin covers slow
 /// uploads and sending the response.

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 /// Limits one connection to `1 / PARTS` of the memory for unread responses, so that a slow client can't starve other
 /// clients.
 const PARTS: usize = 4;
-/// The memory that a scan or watch reserves for its next page of results, before the page's size is known. This amount
-/// equals the default size limit of a stored value.
+/// The memory that a scan or watch reserves for a page whose size is not yet known. It equals the default size limit of
+/// a value.
 const PAGE_BYTES: usize = 4 << 20;
 /// A connection counts as stalled if a chunk of a response has waited this long to be written to the socket.
 const STALL: Duration = Duration::from_secs(2);
@@ -57,8 +57,7 @@ impl Unread {
         Arc::new(Self { budget, bytes, unwritten, sending, connection })
     }
 
-    /// Returns the number of unread response bytes that are charged to the memory pool `pool`, as (bytes of the client
-    /// connection that `self` tracks, bytes of all connections).
+    /// Returns the unread response bytes in `pool`, as (this connection, all connections).
     fn used(&self, pool: Pool) -> (usize, usize) {
         let load = |counters: &[AtomicUsize; 2]| counters[pool as usize].load(Ordering::Relaxed);
         (load(&self.bytes), load(&self.budget.unread))
@@ -75,11 +74,11 @@ impl Unread {
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
     }
 
-    /// Reserves memory for the values that a reply returns to the client. Dropping the reservation releases the memory.
+    /// Reserves memory for the values in `reply`, until the reservation is dropped.
     ///
     /// # Errors
-    /// [`Reason::Busy`] if there is not enough memory. The caller must then drop the reply. The reply to a write never
-    /// gets this error: the write has already taken effect, so the client must learn its result.
+    /// [`Reason::Busy`] if memory is short, and the caller must then drop the reply. Never fails for a write, because
+    /// the client must learn that it took effect.
     pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Reservation, Fault> {
         let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let held = Reservation::new(self, Pool::Answers, bytes);
@@ -196,8 +195,8 @@ impl Reservation {
         let (who, held, limit) = if all > pool_max {
             ("clients have", all, pool_max)
         } else if own > part.max(self.bytes) && !small {
-            // This connection is over its memory limit. A single response is allowed to exceed the limit, so a response
-            // is rejected here only if the connection also has earlier unread responses.
+            // The connection is over its memory limit. One large response may exceed the limit, but only if no others
+            // are unread.
             ("this client has", own, part)
         } else {
             return Ok(());

@@ -14,8 +14,8 @@ const MIB: u64 = 1 << 20;
 
 /// The memory that an idle node needs for its code, threads and digests.
 const BASE_BYTES: u64 = 96 * MIB;
-/// Sizes the metadata cache on a node without a memory limit. The cache gets the host's RAM divided by this number, and
-/// at least [`META_CACHE_BYTES_MIN`].
+/// Without a memory limit, the metadata cache gets the host's RAM divided by this, but at least
+/// [`META_CACHE_BYTES_MIN`].
 const META_CACHE_DIVISOR: u64 = 16;
 const META_CACHE_BYTES_MIN: u64 = 32 * MIB;
 /// The default buffer sizes, for a node without a memory limit. `INTAKE_BYTES` is for all incoming requests together.
@@ -35,8 +35,8 @@ pub struct Budget {
     pub engine: u64,
     /// The memory for the cache of record metadata.
     pub meta_cache: u64,
-    /// The node-wide memory limit for each of three kinds of client buffers. One kind holds partly received requests,
-    /// one holds unread scan and watch results, and one holds all other unread responses.
+    /// The node-wide memory limit for partly received requests. Unread scan and watch results get the same amount, and
+    /// so do other unread responses.
     pub intake: usize,
     /// The memory for outgoing messages that are queued for one peer.
     pub outbox: usize,
@@ -58,15 +58,15 @@ impl Budget {
         }
     }
 
-    /// Scales this memory budget down to fit into `limit` bytes, for a node with `engines` storage engines.
+    /// Scales this budget to fit into `limit` bytes, for a node with `engines` storage engines.
     ///
-    /// The memory that an idle node needs is subtracted first. The rest is divided as follows:
+    /// Of the memory beyond an idle node's needs:
     /// - The engines together get at most two fifths.
+    /// - The metadata cache gets all the rest, even if that is more than in `self`.
     /// - Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
-    /// - The metadata cache gets everything that the engines don't get. Only this share can be larger than in `self`.
     ///
-    /// The queues' memory is thus also promised to the cache. This works because the queues are seldom all full, and
-    /// the cache shrinks when memory runs short.
+    /// The queues' share overlaps the cache's. This works because the queues are seldom full, and the cache shrinks
+    /// when memory runs short.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);

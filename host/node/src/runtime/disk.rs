@@ -1,16 +1,10 @@
-//! The disk threads, which run all blocking storage jobs so that the event loop never waits for the disk.
+//! The disk threads. They run all storage jobs and slow plugin calls, so that the event loop never blocks on them.
 //!
-//! - The writer thread does group commit without a timer. It takes the queued writes, merges them with the stored
-//!   records ([`replica::merge_writes`]), and commits them as one batch with at most one fsync. There is only one
-//!   writer, so a key never has two merges in flight.
+//! - The writer thread merges all queued writes with the stored records ([`replica::merge_writes`]), and commits them
+//!   with at most one fsync. There is only one writer, so merges of a key never race.
 //! - The reader threads serve the reads that clients wait for.
 //! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
-//! - The plugin thread calls plugins for reads: it queries data types and merges siblings.
-//!
-//! The threads send their results to the event loop in groups.
-//!
-//! Plugin calls that can be slow run on these threads, because they would block the event loop. The writer thread
-//! applies an operation of a data type between reading the old record and writing the new one.
+//! - The plugin thread calls plugins for reads: it queries CRDTs and merges siblings.
 
 mod digests;
 mod meta_cache;

@@ -8,8 +8,8 @@ use mks_logic::cluster::ring::PARTITION_BITS_MAX;
 use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
 
-/// The upper bound of the configurable key size. The engine fjall limits keys to 64 KiB, and escaping can double the
-/// size of the partition key.
+/// The highest key size limit that an operator may set. Escaping can double a key's size, and the result must fit in
+/// fjall's limit of 64 KiB.
 const KEY_BYTES_MAX: usize = 16 << 10;
 /// The largest value that an operator may set for the batch size limit. One gRPC message carries a whole batch, and a
 /// larger message would stall a node.
@@ -167,8 +167,8 @@ fn check_limits(limits: &Limits, out: &mut Vec<Complaint>) {
     let all = u64::MAX;
     in_range(out, &["limits.key_bytes_max"], limits.key_bytes_max as u64, 1, KEY_BYTES_MAX as u64);
     in_range(out, &["limits.value_bytes_max"], limits.value_bytes_max as u64, 1, VALUE_BYTES_MAX as u64);
-    // Cap the batch size at half of `ITEMS_MAX`, the limit on items in one gRPC message. The margin is needed because a
-    // `Kv.Session` message counts the batch itself as an item too.
+    // Allow only half of a message's item limit, because a `Kv.Session` message also counts the batch itself as an
+    // item.
     in_range(out, &["limits.batch_items_max"], limits.batch_items_max as u64, 1, ITEMS_MAX as u64 / 2);
     in_range(out, &["limits.batch_bytes_max"], limits.batch_bytes_max as u64, 1, BATCH_BYTES_MAX as u64);
     in_range(out, &["limits.operations_max"], limits.operations_max as u64, 1, 1 << 24);

@@ -172,14 +172,14 @@ fn is_setting(field: &str) -> bool {
         && table.try_into::<Config>().err().is_none_or(|error| !error.message().starts_with("unknown field"))
 }
 
-/// The setting that an environment variable sets: `node.id` for `MKS_NODE__ID`. Names without `__` are not settings,
-/// such as `MKS_ADDR` or the variables that Kubernetes injects.
+/// Maps an environment variable to its setting: `MKS_NODE__ID` gives `node.id`. Names without `__`, such as `MKS_ADDR`,
+/// give `None`.
 fn field_of_variable(name: &str) -> Option<String> {
     let rest = name.strip_prefix(ENV_PREFIX)?;
     rest.contains("__").then(|| rest.to_lowercase().replace("__", "."))
 }
 
-/// The configuration sources (file, environment, flags) merged so far. `config` is always `table` in deserialized form.
+/// The configuration merged so far from the file, the environment and the flags. `config` is the deserialized `table`.
 #[derive(Default)]
 struct Layers {
     table: toml::Table,

@@ -85,8 +85,8 @@ fn directives(level: &str) -> String {
     format!("warn,{OPENRAFT_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
 
-/// Lists the former top-level modules, grouped by their current parent module. A log filter written for an earlier
-/// release still names these modules without the parent.
+/// Modules that old log filters name without their parent, grouped by parent. For example, `gossip` is now
+/// `cluster::gossip`.
 const MOVED_MODULES: [(&str, &[&str]); 8] = [
     ("os", &["clock", "priority", "memory", "lifecycle"]),
     ("format", &["size", "keys", "fault", "warning", "cursor", "token", "items"]),

@@ -1,7 +1,7 @@
-//! Deduplicates repeated log lines, so that a persistent fault does not fill the log's disk.
+//! Deduplicates log lines, so that a persistent fault does not fill the disk.
 //!
-//! The first occurrence is written immediately. Repetitions that are less than [`QUIET`] apart are only counted. The
-//! latest one is written with the count after each [`SUMMARY_PERIOD`], and when the repetitions end.
+//! A line is written at once the first time. Its repeats are counted, and summarized every [`SUMMARY_PERIOD`] until
+//! none has come for [`QUIET`].
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

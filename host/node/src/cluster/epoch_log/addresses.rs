@@ -96,8 +96,7 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
     }
 }
 
-/// Returns a refusal if the joining node wants an address that a running member still uses. `other` is the member to
-/// which the cluster state assigns `address`.
+/// Refuses the join if the joining node wants an `address` that the member `other` is still using.
 async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let boot_id = if other == core.options.node {

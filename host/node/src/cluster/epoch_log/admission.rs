@@ -105,9 +105,8 @@ enum JoinError {
     Later(String),
 }
 
-/// Sends this node's join request to each reachable node in turn, until one admits or rejects it. If this node is the
-/// Raft leader, it first tries to admit itself. Member addresses that other nodes report are added to
-/// `reported_addresses`.
+/// Asks each reachable node in turn to admit this node, until one accepts or refuses. A Raft leader asks itself first.
+/// Collects the member addresses that it learns in `reported_addresses`.
 async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
@@ -193,10 +192,10 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     if join.cluster != 0 && join.cluster != ours {
         return Joined::Refused(Refused::OtherCluster { ours, theirs: join.cluster });
     }
-    // Reject a joining node whose release is too old for the cluster's feature level (protocol version).
+    // Reject a node whose release is too old for the cluster's protocol version.
     //
-    // The cluster may raise its level just after this check. That race is harmless: the old node can't apply the Raft
-    // log, so it never becomes active. It sends another join request, which this check rejects.
+    // If the version rises just after this check, the node can't apply the Raft log. It then asks to join again, and is
+    // rejected.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());

@@ -1,10 +1,7 @@
-//! Encodes everything that the epoch log (the cluster's Raft log) stores or sends. An encoded value is one format byte,
-//! followed by the value in postcard format.
+//! Encodes what Raft stores or sends, as one format byte followed by postcard.
 //!
-//! Later releases can extend the encoding in two ways:
-//! - They can append fields to the cluster state. An encoded state starts with its feature level (protocol version),
-//!   which is omitted for level 0.
-//! - They can append extra data, called an extension, to a message. Older releases ignore that data.
+//! Later releases can append fields to the cluster state, which carries its protocol version unless that is 0. They can
+//! also append data to a message, which older releases ignore.
 
 use mks_logic::port::StoreError;
 use serde::Serialize;
@@ -12,13 +9,12 @@ use serde::de::DeserializeOwned;
 
 /// The first byte of every stored value and every message. It identifies the format.
 const FORMAT: u8 = 7;
-/// The first byte of an encoded cluster state whose feature level (protocol version) is 1 or higher. The feature level
-/// follows, and then the state.
+/// The first byte of a cluster state at protocol version 1 or higher. The version follows, and then the state.
 ///
-/// Old releases don't know this byte, so they fail to decode the state instead of silently dropping its newer fields.
+/// Old releases reject this byte, which keeps them from silently dropping newer fields.
 const FORMAT_WITH_LEVEL: u8 = 8;
-/// Zero padding that lets this release decode a cluster state from an older release. The older state lacks the newest
-/// fields. The padding is appended before decoding, so each missing field reads one byte and gets the value zero.
+/// Zeros that are appended to a cluster state before it is decoded. Fields that an older release did not write then
+/// decode as zero.
 const MISSING_FIELDS: [u8; 64] = [0; 64];
 
 /// Why a value could not be encoded or decoded.

@@ -17,8 +17,8 @@ pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// The member's boot id (a random id that changes at every restart) when this address was discovered. If the Raft
-    /// log later shows another boot id, the member has restarted and this address is obsolete.
+    /// Identifies the member's process at the time of discovery. Once the Raft log shows another boot id, the member
+    /// has restarted and the address is obsolete.
     boot_id: u128,
     address: String,
 }

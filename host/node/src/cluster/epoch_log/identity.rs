@@ -1,6 +1,5 @@
-//! Stores the identity of a data directory: the node and the cluster that it belongs to. The identity is created with
-//! the directory, and checked at every start. This module also stores the boot id, a random id that the node picks at
-//! each start.
+//! Stores which node and cluster a data directory belongs to, which is checked at every start. Also stores the random
+//! id that the node picks at each start.
 
 use super::codec::{decode, encode};
 use super::options::StartError;
@@ -51,10 +50,10 @@ impl Identity {
     }
 }
 
-/// Durably stores this process's boot id, a random id chosen at startup. The cluster uses these ids to detect a data
-/// directory that was restored from an old copy. `epoch` is the latest configuration version in the local Raft log.
+/// Durably records this process's random boot id, which lets the cluster detect a data directory restored from an old
+/// copy. `epoch` is the latest epoch in the local Raft log.
 ///
-/// Call this before sending the boot id to the cluster, and before storing any newer data.
+/// Call this before sending the id to the cluster, and before storing any newer data.
 pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Result<BootIds, StoreError> {
     let mut boot_ids: BootIds = match store.get(Table::Meta, BOOT_IDS_KEY)? {
         Some(bytes) => decode("openings", &bytes)?,
@@ -71,8 +70,7 @@ pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Res
     Ok(boot_ids)
 }
 
-/// Records on disk that the cluster has admitted this process. `boot_id` is the random id that the process chose at
-/// startup. The stored ids of earlier processes are discarded.
+/// Records on disk that the cluster has admitted this process (`boot_id`), and forgets the ids of earlier processes.
 pub(super) fn confirm_boot_id(store: &dyn Store, boot_id: u128) -> Result<(), StoreError> {
     save(store, "openings", BOOT_IDS_KEY, &BootIds { admitted: Some(boot_id), ..BootIds::default() })
 }

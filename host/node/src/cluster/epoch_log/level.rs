@@ -22,8 +22,8 @@ const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Maps each member to its boot id, a random id that changes at every restart. Members that were declared dead are left
-/// out, because the cluster enables new features without waiting for them.
+/// Each member's boot id, which changes at every restart. Dead members are left out, because new features don't wait
+/// for them.
 type MemberBootIds = BTreeMap<NodeId, u128>;
 
 /// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
@@ -76,9 +76,8 @@ async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release>
     join_all(boot_ids(state).into_keys().map(query)).await.into_iter().flatten().collect()
 }
 
-/// Returns the highest feature level (protocol version) that `node` has reported. Returns `None` unless the report came
-/// from the node's current process, which `boot_id` identifies. Reports from the oldest release have no boot id, so
-/// they yield `None` too.
+/// Returns the highest protocol version that `node` supports, or `None` if its current process (`boot_id`) has not
+/// reported one. The oldest release never does.
 fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -> Option<u32> {
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
@@ -96,9 +95,8 @@ async fn raise(core: &Core, entry: Entry) {
 /// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
 /// respond. Logs only when that list changes.
 fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
-    // While the cluster is still forming, don't log members that run an older release: they don't prevent it from
-    // forming. The exception is a cluster that must start with access control, because older releases lack that
-    // feature.
+    // Members on an older release don't block a new cluster from forming, so don't log them yet. They do block it if it
+    // needs access control, which they lack.
     if state.ring.is_none() && !core.options.users {
         return;
     }

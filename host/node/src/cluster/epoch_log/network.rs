@@ -39,8 +39,8 @@ const ENTRIES_WAIT: Duration = Duration::from_secs(6);
 const LARGE_AT_ONCE: usize = 16;
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A large message to a Raft learner must hold a semaphore permit, so that only a few are in flight at once. If the
-/// learner has not answered after this time, the permit is released anyway.
+/// Only a few large messages may be in flight to Raft learners at once. A message that is unanswered for this long
+/// stops counting toward that limit.
 const PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// When each node last answered an AppendEntries call of this node.
@@ -121,8 +121,8 @@ pub(super) struct Connection {
     discovered: Arc<Discovered>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
-    /// The last heartbeat that the peer acknowledged, and when. An identical heartbeat to a learner is skipped if this
-    /// one is recent. Reset to `None` when another AppendEntries call is sent.
+    /// The last heartbeat that the peer acknowledged, and when. Used to skip redundant heartbeats to learners. Any
+    /// other AppendEntries call clears it.
     last_heartbeat: Option<(Heartbeat, Instant)>,
     sending: Option<Sending>,
 }
@@ -165,9 +165,8 @@ impl Connection {
 
     /// Sends log entries to the peer and waits for the response.
     ///
-    /// openraft cancels this future after one heartbeat interval, and then retries with the same entries. That is too
-    /// short to send a large entry to hundreds of nodes. So the RPC runs in a separate task that survives the
-    /// cancellation. A retry waits for that task instead of sending the entries again.
+    /// openraft cancels and retries this call after one heartbeat interval, which is too short for large entries. So
+    /// the RPC runs in its own task, and a retry waits for that task instead of resending.
     async fn send(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -203,8 +202,8 @@ impl Connection {
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
-            // A semaphore limits how many large messages go to Raft learners at once. This learner is slow and may be
-            // down, so release its permit while its RPC continues. Other learners are then not blocked.
+            // This learner is slow, and may be down. Release its permit early, so that it doesn't block large messages
+            // to other learners.
             drop(permit);
             call.await
         });
@@ -313,8 +312,7 @@ mod tests {
         };
         let InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got }) = mismatch;
         assert_eq!((expect.offset, got.offset), (0, 1 << 20));
-        // A refused first chunk yields `Unreachable`, not `SnapshotMismatch`. The latter restarts the snapshot
-        // transfer, which is pointless at the first chunk.
+        // `SnapshotMismatch` restarts the transfer, which is pointless at the first chunk. So expect `Unreachable`.
         assert!(matches!(send(0).await, Err(RPCError::Unreachable(_))));
     }
 }

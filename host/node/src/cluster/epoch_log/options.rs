@@ -58,8 +58,8 @@ pub struct Timing {
     pub election_ms: u64,
     /// The width of the range from which the election timeout is drawn.
     pub election_window_ms: u64,
-    /// Staggers the Raft election timeouts, so that two nodes seldom start an election at the same time. Each member
-    /// adds a multiple of this time to its timeout. The multiple depends on the member's index in the member list.
+    /// Each member adds a multiple of this to its election timeout, depending on its index in the member list. Two
+    /// nodes then seldom start an election at once.
     pub stagger_ms: u64,
 }
 
@@ -114,9 +114,8 @@ pub enum StartError {
         /// The cluster id of the seed node.
         cluster: u128,
     },
-    /// A seed node refused to say whether it belongs to a cluster. A cluster may already exist, so this node must not
-    /// create one. For example, a seed refuses if this node lacks the cluster's shared secret key, as after a disk
-    /// loss.
+    /// A seed refused to say whether it is in a cluster, so creating one is unsafe. This happens, for example, if this
+    /// node lost the cluster key with its disk.
     #[error(
         "{address} does not tell this node whether a cluster exists ({reason}), so this node creates none. Give it \
          the key of the cluster (--key-file), or remove the address from --join"

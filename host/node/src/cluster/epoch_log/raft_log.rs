@@ -24,8 +24,8 @@ use tracing::{info, warn};
 
 /// The size of one snapshot chunk on the wire.
 const SNAPSHOT_PIECE_BYTES: u64 = 1 << 20;
-/// Raft takes a snapshot every `SNAPSHOT_EVERY` log entries. Log compaction then keeps the last `ENTRIES_KEPT` of those
-/// entries for lagging followers.
+/// Raft takes a snapshot every `SNAPSHOT_EVERY` log entries, but keeps the last `ENTRIES_KEPT` entries for lagging
+/// followers.
 const SNAPSHOT_EVERY: u64 = 500;
 const ENTRIES_KEPT: u64 = 200;
 
@@ -42,15 +42,14 @@ impl std::fmt::Debug for RaftLog {
 }
 
 impl RaftLog {
-    /// Opens the Raft log in a data directory and starts Raft. The node creates a cluster, joins one, or rejoins its
-    /// own.
+    /// Starts Raft, and creates, joins or rejoins a cluster. The caller must route calls from other nodes to
+    /// [`RaftLog::serve`].
     ///
-    /// Returns without waiting for the cluster to accept this node. Until then, the cluster state is the one on disk.
-    /// Joining continues in the background until it succeeds, or [`RaftLog::fenced`] reports a permanent rejection. The
-    /// caller must route calls from other nodes to [`RaftLog::serve`].
+    /// Joining continues in the background. Until it succeeds, the cluster state is the one on disk.
+    /// [`RaftLog::fenced`] reports a permanent rejection.
     ///
     /// # Errors
-    /// [`StartError`]. No task is running then.
+    /// After a [`StartError`], no task is left running.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
         let (level, supported) = (stored_level(options.store.as_ref())?, options.level);
         if level > supported {
@@ -125,8 +124,7 @@ impl RaftLog {
         answer.map(Bytes::from)
     }
 
-    /// Returns the boot id, a random number that identifies this run of the node. When the cluster lets the node join
-    /// or rejoin, it stores the number in [`mks_logic::cluster::Member::boot_id`].
+    /// Returns the random id that this process chose at startup. The cluster records it when the node joins or rejoins.
     #[must_use]
     pub fn boot_id(&self) -> u128 {
         self.core.boot_id
@@ -138,7 +136,7 @@ impl RaftLog {
         self.core.identity()
     }
 
-    /// Subscribes to the reason why this process must stop. The value is `None` at first, and is never cleared.
+    /// Returns a channel that tells when this process must stop, and why. Once set, its value is never cleared.
     #[must_use]
     pub fn fenced(&self) -> watch::Receiver<Option<Fence>> {
         self.core.fenced.subscribe()

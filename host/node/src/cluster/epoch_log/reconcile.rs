@@ -1,9 +1,7 @@
-//! The Raft leader's reconciliation loop. It creates the cluster, builds the first ring, manages Raft's learners and
-//! voters, and accepts new nodes automatically. It also starts requested changes of the ring or the replication factor,
-//! and advances the epoch (the configuration's version).
+//! The Raft leader's reconciliation loop. It forms the cluster, and then manages its members, voters, ring and epochs.
 //!
-//! Each iteration compares the current state with the desired state, and makes one change. So a new leader continues
-//! where the old one stopped. No change is made twice, because the state machine rejects outdated entries.
+//! Each iteration makes one change toward the desired state, so a new leader simply continues the work. No change is
+//! made twice, because the state machine rejects outdated entries.
 
 use super::contact::Contact;
 use super::propose::has_majority;
@@ -81,8 +79,8 @@ pub(super) async fn run(core: Arc<Core>) {
 /// these times.
 struct Observed {
     epoch: (Epoch, Instant),
-    /// The number of requests for a new ring so far, and when this node saw that number change. The leader computes the
-    /// new ring only after the number has stayed the same for a while.
+    /// How many ring changes were requested so far, and when that count last changed. The leader waits for a pause in
+    /// the requests before it computes a new ring.
     asked: (u64, Instant),
     /// When this node saw that all expected members had joined a new cluster.
     complete: Option<Instant>,
@@ -248,8 +246,8 @@ fn matched(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&node).copied().flatten().map(|matched| matched.index)
 }
 
-/// Returns the Raft learners that are no longer cluster members, and that Raft can now drop. Such a learner is kept
-/// until it has received the log entry that removed it, or until a timeout.
+/// Returns the former members that Raft can drop as learners: those that have learned of their removal, or have timed
+/// out.
 fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Observed) -> BTreeSet<u64> {
     let membership = metrics.membership_config.membership();
     let left = |node: &u64| state.removed.contains_key(&NodeId(*node));
@@ -263,8 +261,7 @@ fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Obs
     left.into_iter().filter(is_due).collect()
 }
 
-/// Whether Raft's set of voters is complete: the leader would not change it even if every member were reachable and
-/// caught up.
+/// Whether Raft already has its ideal voters: those that the leader would pick if every member were up and caught up.
 fn has_all_voters(membership: &Membership<u64, BasicNode>, state: &State) -> bool {
     let [voting] = &membership.get_joint_config()[..] else { return false };
     let voting = voting.iter().copied().map(NodeId).collect();

@@ -23,14 +23,13 @@ enum SeedStatus {
     NoResponse(String),
 }
 
-/// Waits until every seed node has reported that it belongs to no cluster.
+/// Waits until every seed has reported that it belongs to no cluster. Otherwise a bootstrap node that lost its disk
+/// would create a second cluster.
 ///
-/// Without this check, a bootstrap node that lost its disk would create a second cluster. Every seed must respond,
-/// because a silent seed may be a member that is still restarting after a power cut. The wait costs nothing: a new
-/// cluster serves no requests before the seeds have joined.
+/// A silent seed can't be skipped: it may be a member that is still restarting.
 ///
 /// # Errors
-/// [`StartError::ClusterExists`] and [`StartError::SeedRefused`].
+/// [`StartError::ClusterExists`] if a seed is in a cluster, or [`StartError::SeedRefused`] if a seed refuses the call.
 pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError> {
     let mut silent = others(options);
     let mut reported: Option<Instant> = None;

@@ -60,8 +60,8 @@ impl Core {
 
     /// Decodes a message from another member. Rejects it if it is from another cluster or for another node.
     ///
-    /// A node that has not joined a cluster rejects every message. It may be a former member that lost its disk,
-    /// including the record of its Raft vote. If it accepted Raft messages, it could vote twice in one term.
+    /// A member that lost its disk has forgotten its Raft vote, and could vote twice in one term. So a node rejects
+    /// every message until it has joined a cluster.
     fn open_envelope<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ServeError> {
         let Envelope { cluster, to, message } = decode("control message", body)?;
         let ours = *self.cluster.borrow();

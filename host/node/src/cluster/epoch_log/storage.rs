@@ -1,8 +1,7 @@
-//! Stores Raft's log, vote, state machine and snapshots in the node's own store.
+//! Stores Raft's log, vote, state machine and snapshots in `Table::Log` of the node's store.
 //!
-//! Everything is stored in `Table::Log`, under one-byte prefixes. Entries and votes are synced before they are
-//! acknowledged to Raft. The state after the applied entries is written too, usually without an fsync. A crash may roll
-//! it back by a few entries, atomically, and Raft then applies those entries again.
+//! Entries and votes are synced before they are acknowledged. The state machine usually is not: if a crash rolls it
+//! back, Raft applies the lost entries again.
 
 mod log;
 mod machine;

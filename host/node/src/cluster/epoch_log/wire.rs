@@ -1,8 +1,7 @@
-//! The messages that the nodes exchange for the epoch log, and the transport trait that carries them.
+//! The messages of the epoch log, and the transport trait that carries them as authenticated unary calls.
 //!
-//! Every message is one unary call with a kind, a body and a response. The transport authenticates callers with the
-//! cluster key. Raft messages also name their cluster, so that a node of another cluster can't change anything. They
-//! name their recipient too, so that a node that got another node's address does not vote for that node.
+//! An address may pass to another node, which must not answer Raft messages meant for the old one. So each Raft message
+//! names its cluster and its recipient.
 
 use super::codec::{CodecError, decode, decode_extended};
 use super::storage::TypeConfig;
@@ -27,8 +26,8 @@ pub trait Wire: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>>;
 
-    /// Whether a connection to `address` reaches this node itself. Call this only before Raft and the peer server have
-    /// started, because the check closes connections that are waiting on this node's peer port.
+    /// Whether `address` leads to this node itself. The check drops pending connections on the peer port, so call it
+    /// only before Raft and the peer server start.
     fn is_own<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async { false })
     }
@@ -239,8 +238,8 @@ pub(super) struct Process {
     pub(super) others: Vec<String>,
 }
 
-/// Describes the software release that a node runs. It is appended to a [`Join`] request. If a request lacks it, the
-/// sender is assumed to support only feature level 0, the oldest protocol version.
+/// What a node's software supports, appended to its [`Join`] request. Without it, the oldest protocol version (level 0)
+/// is assumed.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Release {
     /// The random id that the node's process chose at startup.

@@ -303,13 +303,10 @@ impl ReplayWindow {
         Self { incarnation: claim.incarnation, nonce_prefix: claim.nonce_prefix, highest: 0, accepted }
     }
 
-    /// Rejects stale and replayed datagrams.
+    /// Rejects replayed datagrams, and those that are not from the sender's current process.
     ///
-    /// Each time a node starts, the cluster gives the new process a higher incarnation number. A datagram with an older
-    /// incarnation number therefore comes from a process that has ended.
-    ///
-    /// Each process also has its own random nonce prefix. A datagram with the current incarnation number but another
-    /// prefix comes from a process that the cluster never admitted.
+    /// An older incarnation number means that the sender has restarted since. The current number with a different nonce
+    /// prefix means a second process, which the cluster never admitted.
     fn check(&self, claim: &Claim) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
@@ -538,7 +535,7 @@ mod tests {
         assert_eq!(blake3::hash(&datagram).to_hex()[..16], *WIRE_FIXTURE);
     }
 
-    /// The first hex digits of a sample gossip datagram's hash. A test compares them to detect accidental format
-    /// changes. Different builds must interoperate, so a format change needs a new [`VERSION`].
+    /// The start of a sample datagram's hash, which catches accidental format changes. A deliberate change needs a new
+    /// [`VERSION`].
     const WIRE_FIXTURE: &str = "0acfd3242fba2fe1";
 }

@@ -1,8 +1,7 @@
-//! Collects recent examples (samples) of each keyspace's write conflicts, for the dashboard.
+//! Samples each keyspace's write conflicts for the dashboard.
 //!
-//! This module reuses the mechanism for testing a candidate resolver, which records conflicts to replay them on the
-//! candidate. To take a sample, the module registers the keyspace's active resolver as the candidate for one disk
-//! commit or read. Between samples, conflicts have no extra cost.
+//! Conflicts are recorded only for keyspaces that are testing a candidate resolver. So to take a sample, this module
+//! names the active resolver as the candidate for one commit or read.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -38,11 +37,9 @@ impl Conflicts {
         all
     }
 
-    /// Turns on conflict recording in `settings` for each keyspace that is due to give the dashboard a new example
-    /// conflict.
+    /// Turns on conflict recording in `settings` for each keyspace whose next dashboard example is due.
     ///
-    /// Conflicts are recorded only for a keyspace that is testing a candidate resolver. So if no such test is running,
-    /// this function registers the keyspace's active resolver as the candidate.
+    /// Recording needs a candidate resolver. If the keyspace has none, its active resolver stands in.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,
@@ -57,8 +54,7 @@ impl Conflicts {
         }
     }
 
-    /// Saves the last conflict in `trial` as an example for the dashboard. `trial` holds the conflicts that one disk
-    /// commit or one read has resolved. Does nothing if an example from the same keyspace was saved recently.
+    /// Saves the last conflict in `trial` as an example for the dashboard, unless its keyspace has a recent example.
     pub(super) fn record(&self, trial: &Trial) {
         let (mut all, now) = (self.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {

@@ -1,11 +1,9 @@
-//! The background task that keeps this node's plugins in line with the list of plugins in the Raft log.
+//! The background task that keeps this node's plugins in line with the list in the Raft log.
 //!
-//! The task downloads, checks and compiles each listed plugin. It then records in the log that this node has the
-//! plugin. The task deletes plugins that are no longer listed. If a plugin fails too often on this node, the task
-//! proposes a cluster-wide quarantine.
-//!
-//! The task also loads the built-in plugins that keyspaces use. If this node's binary has the required version, the
-//! task saves a copy for other members to download. Otherwise it downloads that version from another member.
+//! - It downloads, checks and compiles listed plugins, and reports them as present.
+//! - It deletes unlisted plugins.
+//! - It proposes to quarantine plugins that fail too often.
+//! - It loads the built-in plugins that keyspaces use, and downloads any version that this binary lacks.
 
 use super::fetch::{Source, fetch, fetch_unsized};
 use super::hex;
@@ -23,8 +21,7 @@ use tokio::time::Instant;
 
 /// The node checks at least this often whether a plugin must be downloaded, deleted or quarantined.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The first and the longest pause of the exponential backoff after a plugin download, or a Raft proposal about a
-/// plugin, has failed.
+/// The bounds of the exponential backoff after a failed plugin download or Raft proposal.
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// The time between two checks that the plugin files still exist.
@@ -48,8 +45,7 @@ pub async fn reconcile_plugins(
     let mut states = log.watch();
     let now = Instant::now();
     let mut reconciler = Reconciler {
-        // Include the plugins that were loaded at startup, so that they too are deleted once the cluster no longer
-        // lists them.
+        // Plugins loaded at startup must also be deleted when the cluster stops listing them.
         known: plugins.loaded(),
         plugins,
         me,
@@ -109,8 +105,8 @@ impl Reconciler {
         }
         for (hash, plugin) in &state.plugins {
             let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined (disabled) plugin, because it is never called. Also, this node tests each
-            // plugin that it downloads, and this plugin may already have failed those tests.
+            // Don't download a quarantined plugin: it is never called, and it may fail the tests that follow a
+            // download.
             if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
                 continue;
             }
@@ -193,8 +189,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Loads a built-in plugin from this binary, from disk, or from the downloaded bytes `fetched`. Unlike an uploaded
-    /// plugin, a built-in plugin is not tested here, because it was tested before its release.
+    /// Loads a built-in plugin from this binary, from disk, or from `fetched`. Skips the tests that uploads must pass,
+    /// because built-in plugins are tested before release.
     async fn load_built_in(
         &self,
         hash: ResolverHash,

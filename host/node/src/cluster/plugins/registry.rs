@@ -23,9 +23,8 @@ const CHECK_TIME: Duration = Duration::from_secs(15);
 /// The random test cases for a new plugin run in batches of this size. The cases of a batch share their plugin
 /// instances.
 const CASES_AT_ONCE: u32 = 10;
-/// The limit on concurrent plugin uploads to one node. The limit bounds memory, because each upload holds a whole
-/// plugin. It also prevents a race: two uploads of the same plugin use the same file, and a failed upload could delete
-/// that file.
+/// A node handles one plugin upload at a time. This bounds memory, and keeps a failed upload from deleting the file of
+/// a concurrent upload of the same plugin.
 const UPLOADS_MAX: usize = 1;
 
 /// Why a plugin was rejected. Nothing of the plugin is kept.
@@ -61,8 +60,7 @@ pub enum PluginError {
     /// The plugin is built into this node.
     #[error("this plugin is part of every node; use it as {0:?}, without a version")]
     Builtin(&'static str),
-    /// The upload was rejected because it is identical to a built-in plugin of another node's build. Keyspaces already
-    /// use that plugin under its built-in name.
+    /// The upload is identical to a plugin that is built into another node's binary, and that keyspaces already use.
     #[error(
         "this plugin ships with the build of another node, and keyspaces use it; name it as they do, without a version"
     )]
@@ -106,10 +104,8 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Returns the hashes of the built-in plugins in use, each with one keyspace that uses the plugin.
-///
-/// Different binaries may contain different plugins under the same name, so only the hash identifies a plugin. A
-/// keyspace uses the version from the binary of the node that configured the keyspace.
+/// Returns the hash of each built-in plugin in use, with one keyspace that uses it. The name would not be enough,
+/// because the plugin behind it can differ between binaries.
 pub(super) fn built_in(state: &State) -> BTreeMap<ResolverHash, &Keyspace> {
     let named = state.keyspaces.values().map(|keyspace| (keyspace.resolver_hash, keyspace));
     named.filter(|(hash, _)| !state.plugins.contains_key(hash)).collect()
@@ -300,9 +296,8 @@ impl Plugins {
         Ok(true)
     }
 
-    /// Preloads the CRDT plugin of a new keyspace, if the plugin is built into this binary. A background task loads the
-    /// plugin too, but may be too late. The keyspace's first operations would then block the writer thread while the
-    /// plugin compiles.
+    /// Loads a new keyspace's built-in CRDT plugin ahead of use. Otherwise the first operations could block the writer
+    /// thread while the plugin compiles.
     pub async fn prepare(self: &Arc<Self>, keyspace: &Keyspace) {
         if keyspace.role != Role::DataType {
             return;
@@ -495,8 +490,8 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Keeps the uploaded plugin, which would otherwise be deleted when this guard is dropped. Call this once the
-    /// plugin is registered in the Raft log, or if a pending proposal may still register it.
+    /// Stops this guard from deleting the uploaded plugin on drop. Call this if the Raft log lists the plugin, or may
+    /// still come to list it.
     pub fn keep(mut self) {
         self.keeps = true;
     }

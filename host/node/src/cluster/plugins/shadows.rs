@@ -1,8 +1,7 @@
-//! Runs shadow plugins: candidates on trial, which get the same input as a keyspace's active plugin but affect no data.
-//! A separate thread calls them from a bounded queue, so requests never wait for a candidate.
+//! Runs shadow plugins: candidates that get the same input as a keyspace's active plugin, but affect no data.
 //!
-//! The thread exists only while a keyspace has a shadow. It uses at most half a core, and calls a failing candidate
-//! only once a second. So an endless loop in a candidate can't take CPU time from clients.
+//! A bad candidate must not slow down clients. So candidates run on their own thread, which uses at most half a core
+//! and calls a failing candidate only once a second.
 
 use super::conflicts::Conflicts;
 use crate::os::clock::wall_ms;
@@ -59,8 +58,7 @@ impl Shared {
 }
 
 impl Shadows {
-    /// `runner` calls the candidate plugins that an operator is testing. It must do so as a dry run: a failed call must
-    /// not cause the plugin to be quarantined.
+    /// `runner` calls the candidate plugins. Its calls must be dry runs: a failure must not quarantine the plugin.
     #[must_use]
     pub fn new(runner: Arc<dyn DryRunner>) -> Self {
         Self {
@@ -97,11 +95,10 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the candidate plugin that each keyspace is testing, for use in one disk commit or read. A candidate gets
-    /// the same input as the active plugin, but affects no data.
+    /// Returns the keyspaces whose plugin calls the next commit or read must record, each with the candidate plugin to
+    /// replay them on.
     ///
-    /// Only keyspaces in the result record their conflicts. So the result also includes each keyspace from which the
-    /// dashboard needs an example conflict. Its active plugin then stands in as the candidate.
+    /// If only the dashboard wants the calls, as example conflicts, the candidate is the active plugin itself.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -123,8 +120,7 @@ impl Shadows {
         }
     }
 
-    /// Takes a call that a read has made to the keyspace's active plugin. If the keyspace is testing a candidate
-    /// plugin, queues the same call as a dry run on the candidate.
+    /// Queues a read's plugin call for replay on the keyspace's candidate plugin, if there is one.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
         let trial = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
@@ -146,8 +142,8 @@ impl Shadows {
         self.shared.results().of(keyspace).cloned()
     }
 
-    /// Queues recorded calls of a keyspace's active plugin, so that a background thread can repeat them on a candidate
-    /// plugin. Gives the calls back if the queue is full, or if that thread is not running.
+    /// Queues recorded plugin calls for a background thread, which replays them on a candidate plugin. Gives them back
+    /// if the queue is full or the thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };

@@ -8,12 +8,12 @@ use mks_logic::port::{DataTypes as _, ResolverHash, Store, TypeError};
 use mks_logic::replica::seek::sample;
 use std::time::{Duration, Instant};
 
-/// The most stored values that are sampled to check that a data type plugin can read a keyspace.
+/// The most stored values that are sampled to check that a CRDT plugin can read a keyspace.
 const VALUES_MAX: usize = 200;
 /// The most store lookups that the node makes to collect sample values from a keyspace.
 const LOOKUPS_MAX: usize = 50_000;
-/// The time limit for checking that a data type plugin can read a keyspace's stored values. An operator is waiting for
-/// the result.
+/// The time limit for checking that a CRDT plugin can read a keyspace's stored values. An operator is waiting for the
+/// result.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A stored value that the data type can't read.
@@ -25,11 +25,11 @@ pub struct Unreadable {
 }
 
 impl Plugins {
-    /// Tests whether the plugin `data_type` can read a sample of a keyspace's stored values. Returns the number of
-    /// values read. This call blocks.
+    /// Checks that the CRDT plugin `data_type` can read a sample of a keyspace's stored values, and returns how many it
+    /// read. Blocks the calling thread.
     ///
     /// # Errors
-    /// The first value that the data type can't read.
+    /// Reports the first value that the plugin can't read.
     pub fn try_on_states(
         &self,
         store: &dyn Store,

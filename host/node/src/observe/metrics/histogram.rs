@@ -20,8 +20,7 @@ struct Inner {
     scale: f64,
 }
 
-/// The latency buckets start at 32 us, and the bounds double every two buckets. Finer buckets are not needed. With
-/// coarser buckets, the median could double without being noticed.
+/// The latency buckets start at 32 us, with two buckets per doubling. With fewer, the median could double unnoticed.
 const LATENCY_OCTAVES: std::ops::Range<u32> = 5..23;
 const COMMIT_OCTAVES: std::ops::Range<u32> = 0..13;
 

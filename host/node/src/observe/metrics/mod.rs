@@ -281,8 +281,8 @@ impl Metrics {
         self.encode_with(Vec::new())
     }
 
-    /// Encodes all registered metrics, plus the extra `samples`. Use this for samples from an object that must not be
-    /// registered as a collector, because the registry would keep that object alive.
+    /// Encodes all registered metrics, plus `samples`. Use this for a metrics source that the registry must not keep
+    /// alive.
     #[must_use]
     pub fn encode_with(&self, samples: Vec<Sample>) -> String {
         let mut more = Registry::with_prefix("mks");

@@ -1,8 +1,6 @@
-//! Creates tracing spans by observing the inputs and effects of the node's state machine, which has no tracing code
-//! itself.
+//! Creates trace spans from the inputs and effects of the node's state machine, which has no tracing code itself.
 //!
-//! An effect, such as sending a message or starting a disk job, is traced under the span of the input that caused it.
-//! The response arrives later as another input, and is matched to the effect's span by message tag or job id.
+//! For example, if a request starts a disk job, the job gets a child span, which ends when the job's result arrives.
 
 use super::{Parent, Span, Tracer};
 use mks_logic::model::id::NodeId;
@@ -69,8 +67,8 @@ impl Steps {
         };
     }
 
-    /// Traces an action that the node's state machine has requested. Sending a request to a peer, or queuing a disk
-    /// job, starts a span. Sending a reply ends the request's span. Returns the trace context for an outgoing message.
+    /// Starts or ends the trace span for `effect`. A request to a peer or a disk job starts one, and a reply ends one.
+    /// Returns the trace context to send with an outgoing message.
     pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
         let (job, name) = match effect {
             Effect::Send { to, message } if message.is_answer() => {

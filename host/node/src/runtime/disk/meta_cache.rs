@@ -94,8 +94,8 @@ impl MetaCache for SharedMetaCache {
         self.shards.iter().for_each(|shard| lock(shard).table_for_update().clear());
     }
 
-    /// Returns a record's digest. On a cache miss, reads the record and caches its metadata. Caching is skipped if a
-    /// concurrent write changed the cache shard, because the record may then be stale.
+    /// Returns a record's digest, from the cache or else from disk. A result from disk is not cached if a concurrent
+    /// write may have made it stale.
     fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
         let key = Fingerprint::of(&self.secret, key);
         let changes = {

@@ -32,8 +32,8 @@ pub struct DiskParts {
     pub digests: Arc<dyn Digests>,
     /// Allocates a dot (a unique version id) for each new write in a keyspace that tracks causality.
     pub dots: Arc<DotAllocator>,
-    /// Candidate conflict resolvers that an operator is testing. A candidate is given the same conflicts as the
-    /// keyspace's active resolver, after the active resolver has resolved them.
+    /// Candidate conflict resolvers on trial. Each replays the conflicts that its keyspace's active resolver has
+    /// resolved.
     pub shadows: Arc<Shadows>,
     /// The node's clock, for the deadlines of plugin calls.
     pub clock: Arc<NodeClock>,
@@ -85,8 +85,8 @@ fn fatal_error(store: &dyn Store) -> Option<String> {
     }
 }
 
-/// Adds `more` to an event counter. Returns the new total if it has reached the next power of two, and `None`
-/// otherwise. Callers log only on `Some`, which limits the log rate.
+/// Adds `more` to `counter`, and returns the total only when it reaches the next power of two. Callers use this to log
+/// less and less often.
 pub(super) fn total_if_doubled(counter: &AtomicU64, more: u64) -> Option<u64> {
     let before = counter.fetch_add(more, Relaxed);
     let total = before + more;

@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The total time budget for merge plugins in one group commit to disk, while several keyspaces are receiving writes.
-/// It is short, because all keyspaces share one writer thread, which also runs the plugins.
+/// How long merge plugins may run in one group commit while several keyspaces are writing. It is short, because the
+/// others wait for the same writer thread.
 const SLICE: Duration = Duration::from_millis(2);
 /// The total time budget for merge plugins in one group commit to disk, while only one keyspace is receiving writes. It
 /// is generous, because no other keyspace is waiting for the writer thread.
 const SLICE_ALONE: Duration = Duration::from_millis(20);
-/// Merge plugins run on the writer thread during a group commit to disk. A plugin counts as slow if it runs this long
-/// in one commit. Its keyspace's writes then pause, so that other keyspaces can write.
+/// If a keyspace's merge plugin runs this long in one group commit, the keyspace is throttled. Otherwise it would hog
+/// the writer thread, which all keyspaces share.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
 /// A keyspace with a slow plugin is throttled: its writes pause after each commit. The pause is the plugin's run time
 /// multiplied by this factor.
@@ -26,8 +26,8 @@ const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A keyspace counts as busy for this long after its last write.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
-/// The initial estimate of a plugin's run time per write. It deliberately equals the whole plugin time budget of a
-/// group commit, so that a keyspace's first commit contains only one write.
+/// A plugin's assumed run time per write, until it is measured. This fills a whole time slice, so a keyspace's first
+/// group commit holds only one write.
 const COST_INITIAL: Duration = SLICE_ALONE;
 /// After a keyspace has been idle for this long, the scheduler drops its write queue and its timing statistics.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,8 +55,8 @@ pub(super) struct WriteScheduler {
 }
 
 impl WriteScheduler {
-    /// Queues a write for fair scheduling between keyspaces. If the write runs no plugin and its keyspace has no queue,
-    /// returns the write instead. The caller can then commit the write immediately.
+    /// Queues a write, or gives it back to be committed at once. It is given back if it runs no plugin and its keyspace
+    /// has no queue.
     pub(super) fn submit(&mut self, now: Instant, arrival: u64, job: WriteJob) -> Option<WriteJob> {
         let keyspace = job.key.keyspace;
         if self.latest[0].is_some_and(|(latest, _)| latest != keyspace) {
@@ -114,9 +114,8 @@ impl WriteScheduler {
         self.queues.values().filter_map(|queue| queue.waiting.front()).map(|(arrival, _)| *arrival).min()
     }
 
-    /// Records the plugins' run times after a group commit to disk. Re-estimates each keyspace's plugin time per write,
-    /// and delays the next writes of keyspaces whose plugin was slow. `took` holds each plugin's run time during the
-    /// commit.
+    /// After a group commit, updates each keyspace's estimated plugin time per write, and pauses the slow keyspaces.
+    /// `took` holds each plugin's run time in that commit.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
         let mut per_plugin: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut per_keyspace: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();
@@ -125,15 +124,14 @@ impl WriteScheduler {
             *per_keyspace.entry(*write).or_default() += 1;
         }
         for ((keyspace, plugin), writes) in per_keyspace {
-            // Keyspaces may share a plugin, so divide the plugin's time among the writes of all of them.
+            // Several keyspaces may share one plugin, so average its run time over all their writes.
             let each = took.get(&plugin).copied().unwrap_or_default() / per_plugin[&plugin];
             let all = each * writes;
             if all < SLOW_THRESHOLD && !self.queues.contains_key(&keyspace) {
                 continue;
             }
             let queue = self.queue(now, keyspace);
-            // Update the estimated run time per write of this keyspace's merge plugin. A higher measurement replaces
-            // the estimate at once. A lower one at most halves the estimate with each group commit.
+            // The estimate of the plugin's run time per write rises at once, but falls by at most half per commit.
             queue.cost = each.max(queue.cost / 2);
             queue.last_used = now;
             queue.paused_until = if all < SLOW_THRESHOLD { now } else { now + (all * PAUSE_FACTOR).min(PAUSE_MAX) };

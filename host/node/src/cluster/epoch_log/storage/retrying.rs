@@ -63,8 +63,8 @@ impl Store for RetryingStore {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
-            // Retry once after an `Io` error, because the cause may be a full disk. A storage engine returns `Io` for
-            // the first write that fails on a full disk, and `Full` only for later writes.
+            // A disk that has just filled up reports `Io` first, and `Full` only on later writes. So retry once after
+            // `Io`.
             let is_transient = matches!(error, StoreError::Full(_)) || (matches!(error, StoreError::Io(_)) && !failed);
             if !is_transient || !self.waits.load(Ordering::Acquire) {
                 return Err(error);
