@@ -83,7 +83,8 @@ fn item_path<U: 'static>() -> &'static [usize] {
     }
 }
 
-/// Counts the nested messages along a path of field numbers. Stops at malformed input, which prost rejects later.
+/// Counts nested fields without decoding `message`. For example, the path `[1, 2]` counts every field 1, plus every
+/// field 2 inside those. Stops at malformed input, which prost rejects later.
 fn count(mut message: &[u8], path: &[usize]) -> usize {
     let Some((wanted, inner)) = path.split_first() else { return 0 };
     let mut items = 0_usize;

@@ -19,10 +19,10 @@ const MESSAGE_BYTES_MAX: usize = 256;
 
 const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
 
-/// Builds a gRPC status with the code and message of `detail`, and with the whole `detail` attached.
+/// Builds a gRPC status from `detail`, and attaches `detail` to it.
 ///
-/// The encoded status takes at most [`STATUS_BYTES_MAX`] bytes. If the status would be larger, the message is
-/// truncated. In that case, a causal context above [`CONTEXT_BYTES_MAX`] bytes is also omitted.
+/// A status above [`STATUS_BYTES_MAX`] bytes is shortened: its message is truncated, and its causal context is dropped
+/// if larger than [`CONTEXT_BYTES_MAX`] bytes.
 #[must_use]
 pub fn status_of(detail: &ErrorDetail) -> Status {
     let code = i32::try_from(detail.code).unwrap_or(Code::Unknown as i32);

@@ -77,8 +77,8 @@ fn loads(ring: &Ring, nodes: &Nodes) -> Vec<u64> {
     nodes.iter().map(|(id, ..)| ring.owned_by(NodeId(*id), COPIES) as u64).collect()
 }
 
-/// Returns the number of partition replicas that move from ring `old` to ring `new`, divided by the fewest moves that
-/// could give each node its new load. 1.0 is optimal. The fewest moves are the sum of the load increases of all nodes.
+/// Returns how many replicas move from ring `old` to ring `new`, relative to the minimum that the new loads require.
+/// 1.0 is optimal.
 fn movement(old: &Ring, new: &Ring, nodes: &Nodes) -> f64 {
     let moved: usize = old.diff(new).map(|one| one.gains.len()).sum();
     let grown = loads(new, nodes).into_iter().zip(loads(old, nodes)).map(|(new, old)| new.saturating_sub(old));
@@ -118,8 +118,7 @@ fn main() {
         for bits in [8, 11, 14] {
             for mixed in [false, true] {
                 let mut worst = Worst::default();
-                // When zones are assigned randomly, replicas must span three zones. That needs at least three nodes, so
-                // skip smaller clusters.
+                // Random zones need at least three nodes, because the replicas must span three zones.
                 for nodes in counts.clone().filter(|nodes| !mixed || *nodes >= 3) {
                     measure(nodes, bits, mixed, &mut worst);
                 }

@@ -43,8 +43,7 @@ pub struct PendingRequest {
     pub sent_mono_us: u64,
     /// The positions of this request in the recorded operation history, one for each key of the request.
     pub events: Vec<usize>,
-    /// Whether the node that the client contacted can deduplicate a retry of this request. For a plain put or delete,
-    /// that node must own the key in its own view of the ring.
+    /// Whether the node that the client contacted can recognize a retry of this request as a duplicate.
     pub coordinates: bool,
     /// The cluster's epoch (configuration number) when the client first sent the request.
     pub epoch: Epoch,
@@ -78,8 +77,8 @@ pub struct Clients {
     endings: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
-    /// The values and the causal context that each client last saw, with one map of keys per client. An extra map at
-    /// the end is for the requests that the simulator itself sends as checks.
+    /// For each client and key: the values and the causal context that the client last saw. The last map is for the
+    /// simulator's own requests.
     known: Vec<BTreeMap<usize, Known>>,
     open: BTreeMap<Ticket, PendingRequest>,
     tickets: u64,
@@ -151,15 +150,13 @@ impl Clients {
             let (node, request) = (again.node, again.request.clone());
             return Some((node, self.put(again), request));
         }
-        // Send the retry of a put or delete to the coordinator of the first attempt. Only that node remembers the
-        // request id. In a causal keyspace, skip the retry if the coordinator has restarted: the coordinator would
-        // store the retry as a second sibling.
+        // Retry a put or delete on the same coordinator, because only that node remembers the request id. If it has
+        // restarted, skip the retry in a causal keyspace, where it would create a second sibling.
         let knows = |pending: &PendingRequest| {
             let same = sim.machines[pending.node.0 as usize - 1].boot_id == pending.boot_id;
             let owns = coordinates(&pending.request, &sim.machines[pending.node.0 as usize - 1]);
-            // A retry counts as prompt if the cluster's epoch (configuration number) has advanced at most once since
-            // the first attempt. A later retry acts like a new write, and could resurrect a value that another client
-            // has deleted.
+            // A late retry acts like a new write, and could resurrect a deleted value. A retry is late if the epoch has
+            // advanced more than once since the first attempt.
             let is_prompt = sim.log.state.epoch.0 <= pending.epoch.0 + 1;
             alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
@@ -177,9 +174,8 @@ impl Clients {
         let Generated { operation, context, observed } =
             endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
         let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
-        // One test scenario checks that delayed hints do not resurrect deleted keys. In that scenario, send every
-        // delete to node 1. That node receives cluster metadata late, and the scenario needs such an outdated
-        // coordinator.
+        // The test of delayed hints needs deletes whose coordinator has outdated cluster metadata. So send them to node
+        // 1, which receives metadata late.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
             operation,
@@ -250,8 +246,8 @@ impl Clients {
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 
-    /// Returns the values and the causal context of one key, as last seen by the simulator's own verification requests.
-    /// `at` is an index into the simulation's list of keys.
+    /// Returns the values and the causal context that the simulator's own requests last saw for the key with index
+    /// `at`.
     #[must_use]
     pub fn known(&self, at: usize) -> Known {
         self.known.last().and_then(|known| known.get(&at)).cloned().unwrap_or_default()
@@ -374,9 +370,8 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
             event.action = Action::Read(if versions.is_empty() { vec![None] } else { seen.map(Some).collect() });
             event.ended = Some(now_us);
         }
-        // A write that reached W only by counting hints is recorded as unacknowledged, because it has weaker
-        // guarantees. Quorum reads may miss it until the hints are delivered, and its order relative to other writes
-        // depends on clocks alone.
+        // Record a write that needed hints to reach W as unacknowledged. Quorum reads may miss it until the hints are
+        // delivered, and only clocks order it against other writes.
         Ok(Answer::Written { hints: 1.., .. } | Answer::Applied { hints: 1.., .. }) => {}
         Ok(Answer::Viewed { answer }) => {
             event.action = Action::Read(numbers(answer.as_deref().unwrap_or_default()).map(Some).collect());
@@ -387,13 +382,12 @@ fn record_reply(history: &mut History, at: usize, reply: &Reply, now_us: u64, du
     }
 }
 
-/// Whether `machine` would recognize a retry of `request` as a duplicate.
+/// Whether `machine` may receive a retry of `request` without the risk of writing it twice.
 ///
-/// For a put or delete, `machine` must own the key. Only the owner that coordinated the first attempt remembers the
-/// request, and a non-owner might forward the retry to a different owner.
+/// A put or delete must go to an owner of the key. A non-owner might forward it to an owner that does not know the
+/// first attempt.
 ///
-/// Always false for a batch. Its items may go to different owners, and an owner that has restarted would write its
-/// items twice.
+/// Always false for a batch, whose items may go to an owner that has restarted and forgotten them.
 fn coordinates(request: &Request, machine: &Machine) -> bool {
     let state = &machine.state;
     match &request.operation {
@@ -440,8 +434,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         Operation::Batch { items } => {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
-        // Return no keys, because range reads, scans and watches name no individual keys. `lists::parts` computes the
-        // keys that a range read or scan covers.
+        // These operations name no individual keys. For range reads and scans, `lists::parts` finds the keys.
         Operation::List(_) | Operation::Watch(_) => Vec::new(),
         Operation::PutState { .. } => unreachable!("no workload imports states"),
     }

@@ -16,8 +16,8 @@ use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 
 const HOUR_MS: u64 = 3_600_000;
-/// The amounts by which a faulty wall clock can be ahead. Nodes follow a peer's clock only if it is at most one day
-/// ahead, so the list has amounts both below and above one day.
+/// How far ahead a faulty wall clock can be. The values lie on both sides of one day, because nodes ignore a peer's
+/// clock that is more than a day ahead.
 const AHEAD_MS: [u64; 4] = [HOUR_MS, 2 * HOUR_MS, 14 * HOUR_MS, 400 * 24 * HOUR_MS];
 
 /// Share of runs in which clocks are set back by hours or days.
@@ -49,9 +49,8 @@ impl SimState {
 }
 
 impl World {
-    /// Returns the sender's clock readings from a message that the node `by` receives. With the injected bug
-    /// [`Mutation::AnyClock`], the sender's wall clock is replaced by the receiver's, so the receiver never notices
-    /// clock skew.
+    /// Returns a message's clock readings as its receiver `by` sees them. They are unchanged, except that the injected
+    /// bug [`Mutation::AnyClock`] hides clock skew by substituting the receiver's own wall clock.
     pub(crate) fn received_clocks(&self, by: NodeId, clocks: Clocks) -> Clocks {
         let own = self.sim.machine(by).now(self.sim.now_us).wall_ms;
         let blind = self.sim.plan.mutation == Some(Mutation::AnyClock);

@@ -47,8 +47,7 @@ impl World {
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
         let (known, latest) = (state.keyspace(NAME).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
-        // Find the id of the most recently created temporary keyspace, even if it has been dropped since. Simulated
-        // late writes use this id. The id is `None` until the first temporary keyspace is created.
+        // The id of the latest temporary keyspace, even if it was dropped. Used to simulate late writes.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
             self.propose(self.create_temp_entry());
@@ -57,9 +56,8 @@ impl World {
         }
         for i in 0..WRITES {
             let node = NodeId(1 + (number >> 16).wrapping_add(i) % self.sim.plan.machines());
-            // The simulator repeatedly creates and drops this keyspace, and it gets a new id each time. Look up the id
-            // in the receiving node's cluster state. If that node does not know the keyspace, use the most recent id.
-            // This simulates a write that was in flight during a drop.
+            // Use the keyspace id that this node knows. If it knows none, use the latest id, to simulate a write that
+            // was in flight during a drop.
             let resolved = self.sim.machine(node).state.keyspace(NAME).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
             let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());

@@ -93,9 +93,8 @@ faults! {
 }
 
 impl Fault {
-    /// The fault classes that are never switched off at random. In runs with membership changes, [`crate::plan`] may
-    /// switch off each of the other classes. Drawing random numbers for these classes too would shift all later
-    /// numbers, and so change the runs that regression tests replay from fixed seeds.
+    /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
+    /// Including them would draw extra random numbers, and so change what the regression seeds replay.
     pub(crate) const LATER: [Self; 9] = [
         Self::Quarantine,
         Self::Late,

@@ -23,9 +23,8 @@ pub struct Event {
     pub action: Action,
     /// When the client first sent the request, before any retry.
     pub began: TimeUs,
-    /// When the client received a success reply, or `None` if it received none. Also `None` for a write that needed
-    /// hints to reach W, or that a power cut could undo. A write with `None` may take effect at any later time, or
-    /// never.
+    /// When the operation succeeded. `None` if the outcome is uncertain: the client got no success reply, or the write
+    /// relied on hints or could be undone by a power cut. Such a write may take effect later, or never.
     pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub observed: Observed,

@@ -205,9 +205,8 @@ impl World {
         self.propose(Entry::AlterKeyspace { keyspace });
     }
 
-    /// Returns a request that declares the member `gone` dead, which loses that member's data. A run declares at most
-    /// one member dead, so that at least one of each write's W copies survives. A run with disk corruption declares no
-    /// member dead.
+    /// Returns a request that declares the member `gone` dead, which loses its data. Returns `None` if the run already
+    /// has a dead member or corrupts disks, because a second loss could destroy a write's last copy.
     fn declare_dead(&mut self, gone: Option<NodeId>, by: Option<NodeId>) -> Option<ChangeRequest> {
         let faults = self.sim.plan.faults;
         let node = gone.filter(|_| !self.sim.node_lost && !faults.has(Fault::BitFlip))?;

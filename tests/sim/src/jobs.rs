@@ -162,14 +162,14 @@ impl World {
         self.end_job(id, Job::Scrub(job).done(Outcome::Scrubbed(outcome)));
     }
 
-    /// Runs a disk task for moving a partition between nodes. Often delays the task if it deletes the old owner's copy.
-    /// Only two kinds of simulation run use this delay: those that test tombstone GC, and those with two keyspaces.
+    /// Runs a disk task of a partition move. In runs with tombstone GC or two keyspaces, often delays the deletion of
+    /// the old owner's copy.
     fn moves_soon(&mut self, id: NodeId, job: MoveJob) {
         let slow = self.sim.plan.workload == Workload::Tombstones || self.sim.plan.neighbour;
         let drops = slow && matches!(job.work, MoveWork::Drop { .. });
         if drops && self.sim.phase == Phase::Safety && self.rng.chance(70) {
-            // With the injected bug `RidEarly`, a node reports a partition as deleted while it still stores the data.
-            // Delay the real deletion longer in that case, so that the invariants have time to detect the false report.
+            // Delay the deletion longer under the injected bug `RidEarly`, which reports a partition as deleted too
+            // early. The invariants need time to notice that the data is still there.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
             return self.local(id, delay, Local::Move(job));

@@ -1,7 +1,6 @@
 //! Adds range reads and scans to a workload.
 //!
-//! The operation history records each page of results as one read of every key that the page covers, present or absent.
-//! All invariants about gets therefore also check range reads and scans.
+//! A page of results is checked as if the client had sent a get for each key in the page's range, even the absent keys.
 
 use crate::clients::PendingRequest;
 use crate::history::Action;
@@ -77,8 +76,7 @@ pub(crate) fn parts(listing: &Listing, keys: &[Key]) -> Vec<(usize, Action)> {
     keys.iter().enumerate().filter(within).map(|(at, _)| (at, Action::Read(Vec::new()))).collect()
 }
 
-/// Splits one page of a range read or scan into one reply for each key that the page covers. Pairs each reply with the
-/// index of the key's read in the recorded history.
+/// Splits a page of a range read or scan into one reply per key, each with its index in the operation history.
 pub(crate) fn answers(
     pending: &PendingRequest,
     listing: &Listing,
@@ -148,10 +146,11 @@ impl World {
         }
     }
 
-    /// Intercepts the messages of range reads, scans and watches. Returns true if the message must not be delivered.
+    /// Returns true if a message of a range read, scan or watch must be dropped, because the receiver's release is too
+    /// old to decode it.
     ///
-    /// A message is dropped if the receiver's release is too old to decode it. With the injected bug
-    /// [`Mutation::ScanOldOwner`], the sender answers a scan from its own disk instead of forwarding the scan.
+    /// Also injects the bug [`Mutation::ScanOldOwner`]: the sender answers a scan from its own disk instead of
+    /// forwarding it.
     pub(crate) fn intercept_list(&mut self, from: NodeId, to: NodeId, message: &Message) -> bool {
         let forwards = |message: &Message| match message {
             Message::Forward { request, .. } => matches!(request.operation, Operation::List(_) | Operation::Watch(_)),

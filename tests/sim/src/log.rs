@@ -236,9 +236,8 @@ impl World {
             self.schedule(wait, Event::Propose(Box::new(entry)));
             return;
         }
-        // A node proposes to join the cluster each time it starts. Drop such a proposal if the node has restarted since
-        // making it. This filter is off while `stalled_until` is zero, so a stale proposal can still commit early in a
-        // run.
+        // Drop a join proposal if its node has restarted since making it. Early in a run, while `stalled_until` is
+        // zero, such a proposal can still commit.
         if let (true, Entry::Open { node, boot_id, .. }) = (self.sim.log.stalled_until > 0, &entry)
             && self.machine(*node).boot_id != *boot_id
         {
@@ -337,9 +336,8 @@ impl World {
         let machine = self.sim.machine(id);
         let fenced = machine.node.as_ref().is_some_and(Node::is_fenced) && machine.state.members.contains_key(&id);
         if fenced {
-            // The cluster has fenced this process, so restart the node. This happens if a join proposal from before the
-            // node's last crash commits late. The cluster then registers the dead process as current, and fences the
-            // live one.
+            // Restart a node that the cluster has fenced. This happens when the join of its previous, crashed process
+            // commits late, which makes the live process look outdated.
             self.crash(id, false, 20 * MS);
         }
         if self.machine(id).state.removed.contains_key(&id) {

@@ -37,8 +37,7 @@ pub struct Machine {
     pub disk: Disk,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
-    /// The keys whose records were corrupt and have been restored, but that anti-entropy has not yet compared with the
-    /// other replicas. The node loads this list from its disk at startup.
+    /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
     pub unverified: Vec<Key>,
     pub dots: DotAllocator,
     /// The node's mock plugins: conflict resolvers and CRDTs.
@@ -47,11 +46,10 @@ pub struct Machine {
     pub state: Arc<State>,
     /// The number of entries of the cluster's metadata log that this node has applied.
     pub applied: usize,
-    /// Earlier versions of this node's cluster state. After a power cut, the node rolls back to the version that was
-    /// current at its last fsync. Each entry holds:
-    /// - the number of fsyncs that the disk had done when this version was replaced
-    /// - the version itself
-    /// - the number of metadata log entries applied in this version
+    /// Earlier cluster states of this node, so that a power cut can roll it back to its last fsync. Each entry holds:
+    /// - the disk's fsync count when the state was replaced
+    /// - the state
+    /// - the number of log entries that the state includes
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
     /// Until this time, the node receives no entries of the cluster's metadata log.
     pub log_lag_until: u64,
@@ -59,8 +57,7 @@ pub struct Machine {
     pub waiting: Vec<WriteJob>,
     /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
     pub operations: Vec<Bytes>,
-    /// Used only by the injected bug [`Mutation::PurgeEarly`], which purges tombstones too early. The bug has purged
-    /// the tombstones written up to this epoch (cluster configuration number).
+    /// The epoch up to which the injected bug [`Mutation::PurgeEarly`] has purged tombstones.
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
@@ -220,21 +217,20 @@ impl World {
             self.schedule(20 * MS, Event::Start { node: id });
             return;
         }
-        // Give each start of a node a random boot id. The node derives its message ids from the boot id. Late replies
-        // to messages from before the restart therefore cannot match a new message.
+        // Pick a new random boot id at each start. Message ids derive from it, so a late reply from before the restart
+        // cannot match a new message.
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);
-        // The node starts from its stored cluster state and catches up with the metadata log. The node also proposes to
-        // rejoin the cluster, which gives the node a new incarnation (start number).
+        // Catch up with the metadata log, and propose to rejoin the cluster with a new incarnation number.
         let upto = self.sim.log.entries.len();
         let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
         self.propose(log::open(id, boot_id));
     }
 
-    /// Loads a node's anti-entropy hashes from its disk. Also loads the list of keys that await an anti-entropy check
-    /// because their records were corrupt. Returns false if the disk fails.
+    /// Loads a node's anti-entropy state from its disk: the hashes, and the keys to recheck after corruption. Returns
+    /// false if the disk fails.
     pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
         let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
         let machine = self.machine(id);

@@ -98,8 +98,8 @@ mutations! {
     UnionQuorum, "union-quorum";
     /// Injected bug: a new replica reports that it has a partition before it has fetched the data.
     CutoverBeforeSync, "cutover-before-sync";
-    /// Injected bug: while a partition moves, the new replica copies the data from an old replica that has not yet
-    /// learned of the move. The copy finishes too early, and can miss writes that the old replica accepts afterwards.
+    /// Injected bug: a partition move copies from an old replica that has not yet learned of the move. The copy misses
+    /// the writes that this replica still accepts.
     DeadSession, "dead-session";
     /// Injected bug: a replica applies a CRDT operation twice.
     ApplyTwice, "apply-twice";
@@ -132,14 +132,12 @@ mutations! {
     /// Injected bug: a replica reports to tombstone GC that its partition matches the other replicas, without comparing
     /// the data.
     ConfirmUnseen, "confirm-unseen";
-    /// Injected bug: replicas accept a delayed write that is so old that GC may already have purged a tombstone that
-    /// supersedes it.
+    /// Injected bug: replicas accept a write that is delayed long enough to resurrect a key whose tombstone was purged.
     ClosedTaken, "closed-taken";
     /// Injected bug: a node reports that it has deleted the partitions that moved to other nodes, although it still
     /// stores them.
     RidEarly, "rid-early";
-    /// Injected bug: tombstone GC purges a tombstone once its epoch (cluster configuration number) is old enough.
-    /// Correct GC also requires the tombstone's timestamp to be old enough.
+    /// Injected bug: GC purges a tombstone whose epoch is old enough, without also checking its timestamp.
     EpochAlone, "epoch-alone";
     /// Injected bug: a replica purges values that have expired by its own clock, not by the time that all members
     /// agreed on.
@@ -183,13 +181,11 @@ mutations! {
     ScanOldOwner, "scan-old-owner";
     /// Injected bug: the cursor of a watch skips a change that the client has not received.
     FollowSkips, "follow-skips";
-    /// Injected bug: GC purges a tombstone before a watching client has received the delete, and the client is never
-    /// told. A correct node tells the client to reload all watched keys.
+    /// Injected bug: a watch resumes from too late an epoch, so the client misses changes.
     SinceEarly, "since-early";
-    /// Injected bug: GC purges a tombstone before a watching client has received the delete, and the client is never
-    /// told. A correct node tells the client to reload all watched keys.
+    /// Injected bug: a watching client is not told to reload its keys when GC purges a delete that it has not seen.
     PurgedUnseen, "purged-unseen";
-    /// Injected bug: the resume token of a watch covers changes that a broken connection never delivered to the client.
+    /// Injected bug: after a connection breaks, a watch resumes beyond changes that the client never received.
     TokenAhead, "token-ahead";
     /// Injected bug: a session token omits its client's writes, which breaks read-your-writes.
     SessionForgets, "session-forgets";
@@ -202,8 +198,8 @@ mutations! {
 }
 
 impl SimState {
-    /// Returns each keyspace's replication factor, from which anti-entropy determines the keyspaces that two nodes both
-    /// store. One injected bug makes nodes ignore changes to the factors. With that bug, returns the initial factors.
+    /// Returns each keyspace's replication factor, for anti-entropy. With the injected bug `UngroupedDigests`, returns
+    /// the initial factors instead of the current ones.
     pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
         let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
         state.all_copies_max().collect()
@@ -305,9 +301,8 @@ impl World {
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
-                // This injected bug stores a CRDT operation twice, as two writes with the same timestamp. Mark both as
-                // repairs. A replica requires a client's write to be newer than the stored record, so it would reject
-                // the second write. Repairs skip that check.
+                // This injected bug stores a CRDT operation twice. The replica would reject the second copy, whose
+                // timestamp is not newer. So mark both as repairs, which skip that check.
                 (job.fresh, job.allocate_dot) = (false, clock_ms);
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
@@ -323,8 +318,8 @@ impl World {
                 job.superseded = Context::default();
             }
             Some(Mutation::ApplyAgain) => {
-                // Injected bug: a retry applies a CRDT operation a second time. A retry's disk task holds no operation
-                // to apply. So reuse the last operation that this node ran, which may differ from the retried one.
+                // Injected bug: a retry applies a CRDT operation again. The retry does not carry the operation, so use
+                // the last one that this node ran.
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),

@@ -194,9 +194,8 @@ impl World {
         }
     }
 
-    /// Handles a message that was in flight when its connection broke. Normally the message is dropped. If the fault
-    /// [`Fault::Late`] is enabled, a write message is delivered much later instead, unless the receiver has restarted
-    /// by then.
+    /// Drops a message that was in flight when its connection broke. With [`Fault::Late`], a write is instead delivered
+    /// much later, unless the receiver has restarted.
     fn lost(&mut self, (from, to): (NodeId, NodeId), boot_id: u128, clock: Clocks, frame: Frame) {
         if !late(&self.sim, &frame) {
             return;
@@ -232,9 +231,8 @@ impl World {
                 (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
-                // Injected bug: while a partition moves, one acknowledgement counts for both the old and the new
-                // replica set. To simulate this, deliver a copy of the acknowledgement in the name of a replica from
-                // the other set.
+                // Injected bug: during a partition move, one acknowledgement counts for both the old and the new
+                // replicas. Forge a second acknowledgement from a replica of the other set.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
@@ -280,9 +278,8 @@ impl World {
         }
     }
 
-    /// Finds a counterpart of the node `one` in a partition move. For a node that loses the partition, returns a node
-    /// that gains it. For a node that gains the partition, returns a node that loses it. Uses the cluster state as
-    /// `coordinator` sees it.
+    /// Returns a node on the other side of a partition move from `one`: a new owner if `one` is an old owner, and vice
+    /// versa. Uses `coordinator`'s view of the cluster.
     fn opposite_owner(&self, coordinator: NodeId, one: NodeId) -> Option<NodeId> {
         let state = &self.sim.machine(coordinator).state;
         let moving = state.change.iter().flat_map(|change| change.next.iter().map(|(partition, _)| partition));

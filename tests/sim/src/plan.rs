@@ -257,9 +257,8 @@ impl Plan {
         !self.workload.is_causal() && !self.workload.is_joined()
     }
 
-    /// Makes the cluster's epoch (configuration number) advance periodically while clients send requests. Tombstone GC
-    /// needs new epochs to make progress, so GC then runs while faults are injected. Each epoch lasts at least twice as
-    /// long as the metadata log takes to deliver an entry.
+    /// Makes the epoch advance periodically under load, so that tombstone GC runs while faults are injected. An epoch
+    /// lasts at least twice the metadata log's delivery delay.
     ///
     /// In some runs, also switches a node off for days.
     fn epochs(mut self) -> Self {
@@ -271,8 +270,8 @@ impl Plan {
         self
     }
 
-    /// Turns some simulation runs into tests of tombstone GC. GC runs often, and non-owners coordinate writes. Deleted
-    /// keys stay unused long enough to be purged. Faults are few but long, so messages often arrive late.
+    /// Turns some runs into tests of tombstone GC. These runs purge often and have long faults, so that delayed
+    /// messages get a chance to resurrect deleted keys.
     fn tombstone_gc(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::TOMBSTONE_GC);
         if !rng.chance(GC_PERCENT) {
@@ -315,9 +314,8 @@ impl Plan {
         self.late_hints()
     }
 
-    /// In some runs that test tombstone GC, delays hints so that they could resurrect deleted keys. One node is
-    /// isolated for a while, and the hints for it are delivered long after it reconnects. Meanwhile, clients delete
-    /// each key once, through a coordinator whose cluster metadata is outdated.
+    /// In some tombstone GC runs, tries to resurrect deleted keys with late hints. One node is isolated while clients
+    /// delete each key once. Its hints arrive long after it reconnects.
     fn late_hints(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
@@ -334,8 +332,8 @@ impl Plan {
         self
     }
 
-    /// Makes some runs quarantine the keyspace's plugin, which stops the plugin on all nodes. Only uploaded plugins can
-    /// be quarantined. In the simulator, these are the CRDTs and the merging resolvers.
+    /// Makes some runs quarantine the keyspace's plugin, which stops it on all nodes. This affects only CRDTs and
+    /// merging resolvers, which count as uploaded plugins.
     fn quarantine(mut self) -> Self {
         if Rng::new(self.seed, part::QUARANTINE).chance(30) {
             self.faults = self.faults.with(Fault::Quarantine);
@@ -343,9 +341,8 @@ impl Plan {
         self
     }
 
-    /// Enables membership changes in some simulation runs. Half of these runs are tuned so that many requests are in
-    /// flight during each phase of a change: clients pause only briefly, the metadata log is fast, and most other
-    /// faults are disabled.
+    /// Enables membership changes in some runs. Half of these runs use busy clients and few other faults, so that many
+    /// requests overlap each phase of a change.
     fn members(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::MEMBERS);
         if !rng.chance(40) {
@@ -353,9 +350,8 @@ impl Plan {
         }
         self.spares = rng.between(1, 4);
         if rng.chance(50) {
-            // Switch off each fault class with a chance of 90 %. The classes in `Fault::LATER` keep their current
-            // setting: drawing random numbers for them would change the runs that regression tests replay from fixed
-            // seeds.
+            // Switch off each fault class with a chance of 90 %. Skip those in `Fault::LATER`, because extra random
+            // draws would change what the regression seeds replay.
             let known = Fault::ALL.iter().filter(|fault| !Fault::LATER.contains(fault));
             let rare = known.filter(|_| !rng.chance(10));
             self.faults = rare.fold(self.faults, |faults, fault| faults.without(FaultSet::default().with(*fault)));
@@ -410,8 +406,8 @@ impl Plan {
         self
     }
 
-    /// In some simulation runs, makes an old owner keep its copy of a moved partition for a while. The copy misses
-    /// later writes and deletes. The partition may then move back to a node with stale data.
+    /// In some runs, an old owner keeps its copy of a moved partition for a while. This tests moving a partition back
+    /// to a node with stale data.
     fn keeps(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::KEEPS);
         if rng.chance(KEEPS_PERCENT) {
@@ -466,9 +462,8 @@ impl Plan {
             self.durability = Durability::Sync;
         }
         if self.workload.is_causal() {
-            // Some simulation runs lower the number of request ids that a node remembers for deduplicating retries.
-            // Restore the default for a causal keyspace. There, retrying a write whose id was forgotten would create a
-            // second sibling.
+            // In a causal keyspace, a retry whose request id was forgotten creates a second sibling. So undo any lower
+            // limit on the remembered ids.
             self.limits.request_ids_max = Limits::default().request_ids_max;
         }
         self

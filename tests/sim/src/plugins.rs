@@ -55,8 +55,8 @@ pub enum MockPlugins {
     BadIndex,
     /// The conflict resolver always returns an incomplete result.
     Short,
-    /// In this mode, the mock conflict resolver keeps the earliest write instead of the latest. One injected bug uses
-    /// this mode. So does the shadow (comparison-only) plugin, to test that its wrong results do no harm.
+    /// The conflict resolver wrongly keeps the earliest write instead of the latest. Used by one injected bug and by
+    /// the shadow plugin.
     Wrong,
 }
 
@@ -65,8 +65,8 @@ impl MockPlugins {
     pub const FAILURES: [Self; 4] = [Self::Trap, Self::Budget, Self::BadIndex, Self::Short];
 }
 
-/// Runs a mock shadow plugin on conflicts that the real plugin has already resolved. The mock either fails or returns
-/// wrong results. Asserts that the report comparing the two plugins is consistent.
+/// Tests the report that compares a shadow plugin with the real plugin. Runs a mock shadow that fails or returns wrong
+/// results, and asserts that the report is consistent.
 pub fn run_shadow(trial: &Trial) {
     let how = trial.bytes() % (1 + MockPlugins::FAILURES.len());
     let plugins = MockPlugins::FAILURES.get(how).copied().unwrap_or(MockPlugins::Wrong);
@@ -131,14 +131,11 @@ fn joined(siblings: &Siblings) -> Merged {
 }
 
 impl MockPlugins {
-    /// Starts a mock CRDT call: fails if this mock is set to inject a fault, and otherwise returns whether `data_type`
-    /// is the shadow plugin. A shadow plugin runs beside the real plugin only for comparison.
+    /// Returns whether `data_type` is the shadow plugin, which runs beside the real plugin only for comparison.
     ///
     /// # Errors
-    /// The variant of `self` selects which plugins fail:
-    /// - `Trap` or `Budget`: every plugin.
-    /// - `Wrong`: no plugin.
-    /// - Any other variant: only the shadow plugin.
+    /// Returns an injected fault. `Trap` and `Budget` always fail, `Wrong` never fails, and the other variants fail
+    /// only for the shadow plugin.
     fn is_shadow(self, data_type: ResolverHash) -> Result<bool, TypeError> {
         let is_shadow = data_type == SHADOW_PLUGIN;
         let fails = matches!(self, Self::Trap | Self::Budget) || (is_shadow && self != Self::Wrong);

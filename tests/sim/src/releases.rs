@@ -11,9 +11,8 @@ use mks_logic::cluster::{Entry, LEVEL};
 const RELEASES_PERCENT: u64 = 15;
 
 impl Plan {
-    /// In some simulation runs, starts all machines with an older release, to test rolling upgrades. Skips the scenario
-    /// that delays hinted handoff. That scenario needs node 1, whose cluster metadata lags, to coordinate all deletes,
-    /// and an upgrade would restart that node.
+    /// Makes some runs test a rolling upgrade, by starting all machines with an older release. Skips runs that test
+    /// delayed hints, because they need node 1 to stay up.
     pub(crate) fn releases(mut self) -> Self {
         if !self.delete_once && Rng::new(self.seed, part::RELEASES).chance(RELEASES_PERCENT) {
             self.faults = self.faults.with(Fault::Releases);

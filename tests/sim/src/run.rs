@@ -118,9 +118,8 @@ fn load(world: &mut World) {
 /// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.heal();
-    // Wait until failures are detected, nodes have reconnected, and pending requests have timed out.
-    // Do not wait for the clocks to catch up with future timestamps that faulty clocks left in records. New writes get
-    // higher timestamps than those anyway.
+    // Wait until failures are detected, nodes have reconnected, and pending requests have timed out. Records with
+    // future timestamps need no wait, because new writes get higher timestamps anyway.
     let recovery_ms = DEADLINE_MS + world.sim.plan.gossip.announce_period_ms;
     world.advance((recovery_ms + 500) * MS);
     let moves = world.sim.plan.moves();
@@ -182,8 +181,8 @@ fn liveness(world: &mut World) {
 /// How long the simulator waits at the end of a run for tombstone GC to purge the remaining tombstones.
 const GC_MS_MAX: u64 = 30_000;
 
-/// Waits a bounded time until tombstone GC has purged the tombstones of all writes so far. First waits for the
-/// cluster's epoch (configuration number) to advance twice; that wait does not count towards the time limit.
+/// Waits until tombstone GC has purged all existing tombstones, or times out. The timeout starts only after the epoch
+/// has advanced twice.
 fn await_gc(world: &mut World) {
     let goal = world.sim.log.state.epoch;
     while world.sim.log.state.epoch.0 < goal.0 + 2 && world.violation.is_none() {

@@ -50,8 +50,8 @@ pub struct SessionRead {
     pub key: Key,
     /// The lowest timestamp that the read may return, according to the client's session guarantees.
     pub promised: Hlc,
-    /// True if the version that the client saw earlier in its session may have been purged. That is the case if, when
-    /// the read began, every node's tombstone GC cutoff had reached that version's timestamp.
+    /// Whether the version that the client saw earlier may have been purged. True if every node's tombstone GC cutoff
+    /// had reached that version when the read began.
     pub below_watermark: bool,
 }
 

@@ -46,8 +46,8 @@ pub struct SimState {
     pub watchers_behind: usize,
     /// Whether a member has been declared dead in this run. The data on that member's disk counts as lost.
     pub node_lost: bool,
-    /// Whether two or more machines have had a wall clock far ahead in this run, even at different times. Stays true
-    /// after the clocks are corrected, because some nodes may not notice the correction.
+    /// Whether at least two machines have ever had a wall clock far ahead in this run. Never reset, because some nodes
+    /// may not notice when the clocks are corrected.
     pub many_ahead: bool,
     /// The lowest write quorum W that any of the workload's keyspaces has had in this run.
     pub w_min: u8,
@@ -55,8 +55,7 @@ pub struct SimState {
     pub skipped_us: u64,
     /// For each key, the latest timestamp that tombstone GC has purged. A key is given by its index in `keys`.
     pub purged: BTreeMap<usize, Hlc>,
-    /// The run ends only after tombstone GC has processed, in every partition, all writes up to this epoch (cluster
-    /// configuration number).
+    /// The run does not end until tombstone GC has reached this epoch in every partition.
     pub gc_goal: Option<Epoch>,
     pub clock_errors: ClockErrors,
     /// The time at which faults ended; `u64::MAX` until then.
@@ -112,8 +111,8 @@ impl SimState {
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // A node is behind if it has not applied all membership changes. Compare the number of changes, not the
-            // Raft log index: unrelated entries keep arriving, so a node's index may never catch up.
+            // Check that the node has applied all membership changes. Count the changes instead of comparing Raft log
+            // indexes, which unrelated entries keep raising.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
                 return Err(format!("{} still moves {moves:?}", machine.id));

@@ -98,9 +98,8 @@ impl World {
         self.end_job(id, Job::Gc(job).done(Outcome::Gc(outcome)));
     }
 
-    /// Injects the bug [`Mutation::PurgeEarly`]. A tombstone may be purged only when two conditions hold: replicas
-    /// reject writes older than the tombstone, and all replicas hold the same data. The bug checks only the first
-    /// condition.
+    /// Injects the bug [`Mutation::PurgeEarly`]: purges tombstones as soon as replicas reject older writes, without
+    /// checking that all replicas hold the same data.
     pub(crate) fn purge_early(&mut self, id: NodeId) {
         let watermark = self.machine(id).state.closed();
         let applies = self.sim.plan.mutation == Some(Mutation::PurgeEarly) && self.sim.plan.last_write_wins();
@@ -125,15 +124,14 @@ impl World {
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
             _ => {}
         }
-        // Injected bug: the node forgets which version ids (dots) the purged records used. A purge saves these ids in
-        // the node's dot allocator to prevent their reuse. Give the purge a throwaway allocator, so that the real one
-        // never learns the ids.
+        // Injected bug: the node may reuse the dots (version ids) of purged records. The purge reports them to a
+        // throwaway dot allocator instead of the real one.
         let own_dots = (mutation == Mutation::PurgedDotsForgotten).then(|| std::mem::take(&mut self.machine(id).dots));
         let is_wrong = purge.watermark != watermark;
         let outcome = self.gc_work(id, &GcWork::Purge(purge));
         own_dots.into_iter().for_each(|dots| self.machine(id).dots = dots);
-        // An injected bug may have made GC purge up to a wrong cutoff, which the purge then saved as its progress. Save
-        // the correct cutoff instead, so that the bug affects only which records are purged.
+        // The purge saved the injected wrong cutoff as its progress. Overwrite it with the correct one, so that the bug
+        // affects only which records are purged.
         if is_wrong && matches!(outcome, GcOutcome::Purged { next: None, .. }) {
             let _ = self.machine(id).ports().store.apply(vec![tombstones::mark(partition, watermark)], Durability::Os);
         }

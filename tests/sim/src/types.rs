@@ -1,13 +1,12 @@
-//! Mocks of two CRDT plugins, in plain Rust: a counter and an observed-remove set. Reading a mock reveals more than
-//! reading the real plugin, so that the invariants can check each operation. For example, the counter returns a list of
-//! all its increments.
+//! Mocks of two CRDT plugins: a counter and an observed-remove set.
 //!
-//! An actor is a node from one start until its next restart. The database guarantees that an actor applies each
-//! operation to a state that contains all of that actor's earlier operations. Both mocks rely on this when they merge
-//! two states:
+//! The mocks reveal more than the real plugins, so that the invariants can check each operation. For example, a read of
+//! the counter lists all its increments.
 //!
-//! - The counter keeps, for each actor, the longer of the two lists of increments.
-//! - The set drops an element if one state has seen the element being added but no longer contains it.
+//! An actor is one node between two restarts. Both merges rely on an actor always seeing its own earlier operations:
+//!
+//! - The counter keeps each actor's longer list of increments.
+//! - The set drops an element if one state has seen it added but no longer contains it.
 
 use bytes::Bytes;
 use mks_logic::model::id::Dot;

@@ -1,8 +1,7 @@
-//! Simulates clients that watch a keyspace, a partition or a partition key. Each client keeps a local copy of the
-//! watched keys.
+//! Simulates clients that watch keys and keep a local copy of them.
 //!
-//! The clients switch nodes, lose their connection, and resume with their last token. After the faults end, the
-//! simulator records each local copy as if a quorum read had returned it. The invariants for reads then check the copy.
+//! The clients switch nodes, lose their connection, and resume with their last token. After the faults end, each copy
+//! is checked as if a quorum read had returned it.
 
 use crate::fault::Fault;
 use crate::log::PARTITION_BITS;
@@ -71,8 +70,7 @@ struct Progress {
     /// earlier requests are ignored.
     ticket: Option<Ticket>,
     sent_us: u64,
-    /// When the watching client was last known to be up to date. This is the send time of the last request that fetched
-    /// all remaining changes.
+    /// The time up to which the client has seen all changes: when it sent the last request that caught it up.
     current_us: u64,
 }
 
@@ -175,8 +173,7 @@ impl World {
 
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        // Before asking a node for changes, schedule the watching client's next request for when this one times out.
-        // The node might crash and never answer.
+        // Schedule the retry before sending the request, because the node might crash and never answer.
         let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;
@@ -214,8 +211,8 @@ impl World {
         }
     }
 
-    /// Waits until the replicas have converged and the watching clients have caught up. Each client keeps a copy of its
-    /// watched keys. That copy is then checked like the result of a scan.
+    /// Checks each watching client's local copy of its keys as if it were the result of a scan. First waits for the
+    /// replicas to converge and the clients to catch up.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
         if self.watchers.is_empty() || self.sim.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();

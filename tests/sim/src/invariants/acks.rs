@@ -32,16 +32,16 @@ impl Invariant for Acks {
             if *hints > 0 && !pending.request.sloppy {
                 return Err(format!("{hints} hints count, but the request is not sloppy"));
             }
-            // Do not check that replicas store an acknowledged write if a power cut or tombstone GC may have removed
-            // it. A node acknowledges a retry by repeating its first reply, so the write may be gone by then.
+            // Skip a write that a power cut or tombstone GC may have removed. It can be gone already, because a retry
+            // only gets a copy of the first acknowledgement.
             if !synced && sim.plan.loses_power() || sim.is_purged(*key, *written) {
                 continue;
             }
             let key = &sim.keys[*key];
             let engine_key = key.engine_key(PARTITION_BITS);
             let holds = |disk: &crate::disk::Disk| {
-                // When counting the replicas that store an acknowledged write, include a replica whose record the
-                // simulator has corrupted. That replica may have lost the write through no fault of its own.
+                // Count this replica as storing the write if the simulator corrupted its record. The loss is not the
+                // replica's fault.
                 if disk.was_corrupted(&engine_key) {
                     return true;
                 }

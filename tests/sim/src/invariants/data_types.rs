@@ -63,7 +63,7 @@ struct Updates {
     removes: BTreeMap<u64, Vec<Interval>>,
     /// The start and end time of each delete of the entire CRDT.
     deletes: Vec<Interval>,
-    /// For each write with a TTL to this key: the time window in which that TTL may have expired the key's whole CRDT.
+    /// The time windows in which the whole CRDT may have expired, one for each write with a TTL.
     expiries: Vec<Interval>,
 }
 

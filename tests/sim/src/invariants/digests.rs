@@ -16,9 +16,8 @@ impl Invariant for Digests {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip disks with a corrupt record, because the hashes would differ without any bug. The hashes recomputed here
-        // omit the corrupt record. The node's own hashes still include it until the background scrub finds the
-        // corruption.
+        // Skip disks with a corrupt record. The node's hashes include that record until the scrub finds it, so they
+        // would differ from the recomputed hashes without any bug.
         let is_intact = |machine: &&Machine| machine.node.is_some() && !machine.disk.is_flipped();
         for machine in sim.machines.iter().filter(is_intact) {
             let copies = machine.state.all_copies_max().collect();

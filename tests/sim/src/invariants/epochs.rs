@@ -18,12 +18,11 @@ use std::sync::Arc;
 pub(super) struct Epochs {
     /// Maps a count of applied Raft log entries to the cluster state that every node must have at that count.
     states: BTreeMap<usize, Arc<State>>,
-    /// Maps (node id, boot id) to the latest epoch (cluster configuration number) that the process has reached. The
-    /// boot id is part of the key because a node may restart in an earlier epoch after a power cut.
+    /// The latest epoch of each process, by (node id, boot id). Tracked per process, because a node may restart in an
+    /// earlier epoch after a power cut.
     latest: BTreeMap<(NodeId, u128), Epoch>,
-    /// The epoch (cluster configuration number) in which each write attempt began. An attempt is identified by its key,
-    /// dot (version id) and timestamp. The dot is not enough: all attempts of a write share one dot, and different keys
-    /// can have equal dots.
+    /// The epoch in which each write attempt began. A dot alone does not identify an attempt, because retries and other
+    /// keys can have the same dot.
     began_in: BTreeMap<(Key, Dot, Hlc), Epoch>,
 }
 
@@ -51,8 +50,8 @@ impl Invariant for Epochs {
         for effect in effects {
             let Some((key, version, fresh)) = write_of(effect) else { continue };
             let attempt = (key.clone(), version.dot, version.written);
-            // Remember the epoch (configuration number) in which this write began. Wait until the write has its unique
-            // version id (dot), because two writes can have equal timestamps.
+            // Remember the epoch in which this write began. Do so only once the write has a dot, because a timestamp
+            // alone does not identify it.
             if version.dot.node == node && version.dot.counter > 0 {
                 self.began_in.entry(attempt.clone()).or_insert(version.epoch);
             }

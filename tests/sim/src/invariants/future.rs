@@ -1,8 +1,7 @@
 //! Checks that one faulty wall clock cannot push any node's hybrid logical clock far into the future.
 //!
-//! The check is disabled once two nodes have had a wall clock far ahead, even at different times. The reason is that an
-//! isolated node may not learn that the first clock was corrected. It then believes that two clocks agree on the wrong
-//! time.
+//! The check stops once a second clock has been far ahead, because nodes trust two clocks that agree. This applies even
+//! if the first clock was corrected, which an isolated node may not know.
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;

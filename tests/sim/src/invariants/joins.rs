@@ -29,8 +29,8 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // While the keyspace's merge plugin may be failing, allow reads to return values of a deleted key. Without the
-        // plugin, a read returns all siblings except tombstones.
+        // While the merge plugin may be failing, a read may return deleted values. Without the plugin, it returns every
+        // sibling that is not a tombstone.
         let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
         let lenient_until = if lenient { sim.healed_us } else { 0 };
         for (at, key) in sim.keys.iter().enumerate() {
@@ -68,9 +68,8 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 /// writes cannot explain these values, returns the reason.
 fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // A delete is permanent here: the keyspace's merge plugin discards all later writes. So an empty read result is
-    // valid if a delete began before the read ended. If the plugin may also have been failing (`lenient`), accept any
-    // result, because later writes may then be visible.
+    // Deletes are permanent in this keyspace, so an empty result is valid once a delete has begun. If the merge plugin
+    // may have failed (`lenient`), later writes can be visible too, so accept any result.
     if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
         return None;
     }

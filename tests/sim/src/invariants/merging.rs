@@ -13,9 +13,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(super) struct Merging;
 
-/// Whether to check in this simulation run that reads return merged values. The run must use a conflict resolver that
-/// merges siblings, and disk queues of the default length. Resolver calls share the disk queue. If a short queue is
-/// full, a read skips the resolver and returns unmerged siblings.
+/// Whether reads in this run must return merged values. False in runs with short disk queues, because a read skips the
+/// resolver if the queue is full.
 fn applies(sim: &SimState) -> bool {
     sim.plan.workload.is_merged() && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max
 }

@@ -178,10 +178,9 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
 }
 
 /// Whether `record` contains or supersedes a given write.
-/// - A causal write is identified by `context`. The record's causal context must include `context`.
-/// - Any other write is identified by its timestamp `written`. The record's timestamp must be at least as high.
-/// - One test resolver merges values on writes, and lets a delete win over all other writes. With that resolver, a
-///   tombstone in `record` is also enough.
+/// - For a causal write, the record's context must include `context`.
+/// - For other writes, the record's timestamp must be at least `written`. In a keyspace where deletes are permanent,
+///   any tombstone also counts.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
     context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))

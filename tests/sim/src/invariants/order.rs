@@ -1,11 +1,9 @@
 //! Checks that a write keeps its timestamp once the coordinator knows that a majority of the replicas have stored it.
+//! Otherwise a retry with a higher timestamp could replace a newer value.
 //!
-//! By then, another client may have read the value and overwritten it. If the coordinator retried the first write with
-//! a higher timestamp, the old value would replace the newer one.
-//!
-//! Causal keyspaces are exempt, because timestamps do not order their writes. Writes during a partition move or a
-//! change of the cluster's epoch (configuration number) are also exempt: the coordinator resends them to other replicas
-//! with a new timestamp.
+//! The check skips:
+//! - Causal keyspaces, where timestamps do not order writes.
+//! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
 
 use super::{Invariant, Replied, Verdict};
 use crate::clients::{number, parts};
@@ -24,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// values are unique.
 type Write = (NodeId, u128, usize, u64);
 
-/// The id that links an acknowledgement to its write. A remote replica acknowledges with the request id (tag) of the
-/// message. The coordinator's own disk acknowledges with the id of the disk task.
+/// Identifies the write that an acknowledgement is for: by request id for a remote replica, or by job id for the
+/// coordinator's own disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum AckId {
     Peer(Tag),
@@ -131,10 +129,8 @@ impl Invariant for Order {
         Ok(())
     }
 
-    /// Called when a client gets its reply. If fewer than a majority of replicas have acknowledged the write by then,
-    /// stops tracking the write, because the coordinator ignores later acknowledgements.
-    ///
-    /// Otherwise the write stays tracked, to check that its retries keep the same timestamp.
+    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged it. The
+    /// coordinator ignores later acknowledgements, so a retry may change the write's timestamp.
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
         let Some(pending) = replied.pending else { return Ok(()) };
         for (key, action) in parts(&pending.request) {

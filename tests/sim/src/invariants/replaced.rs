@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
 pub(super) struct Replaced {
-    /// The writes that must fail because they target a dropped keyspace whose name a new keyspace has reused. Maps each
-    /// request to the id of the dropped keyspace.
+    /// The writes that must fail, each with the id of the keyspace that it targets. That keyspace was dropped, and its
+    /// name has been reused.
     misdirected: BTreeMap<Ticket, KeyspaceId>,
 }
 

@@ -17,8 +17,8 @@ impl Invariant for Sessions {
     }
 
     fn read_in_session(&mut self, sim: &SimState, read: &SessionRead, reply: &Reply) -> Verdict {
-        // A read must not return an older version than the client has already seen, unless tombstone GC may have purged
-        // the version that the client saw. The invariant `tombstone-gc` checks that such purges are safe.
+        // A read must not return an older version than the client has already seen. The exception is a version old
+        // enough for tombstone GC to have purged it.
         let below_watermark = read.promised <= sim.log.state.watermark(read.key.place(PARTITION_BITS).partition).clock;
         match reply {
             Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {

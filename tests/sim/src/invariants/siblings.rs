@@ -1,9 +1,9 @@
 //! Checks quorum reads of causal keyspaces that keep siblings.
 //!
-//! A read must return every acknowledged value that no write superseded, and no value that an acknowledged write
-//! superseded. A value may be missing only if a chain of superseding writes leads to a returned value or to a delete.
+//! - A read must not return a value that an acknowledged write overwrote.
+//! - A read must return every acknowledged value, unless it was deleted or overwritten by a returned value, even
+//!   indirectly.
 //!
-//! Values are unique, and each write records the values that its client had seen, so each read is checked separately.
 //! An unacknowledged write may take effect at any time after it began, or never.
 
 use super::{Invariant, Verdict};
@@ -86,8 +86,9 @@ pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)>
     found
 }
 
-/// Returns the values that a read returned (`there`), plus the values that the read was allowed to omit. A read may
-/// omit a value that was overwritten, directly or through a chain of writes, by a delete or by a returned value. Writes
+/// Returns the values that a read returned (`there`), plus those that it may omit because they were overwritten.
+///
+/// For example, if C overwrote B and B overwrote A, a read that returns C may omit both. Deletes overwrite too. Writes
 /// that began after the read ended do not count.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();

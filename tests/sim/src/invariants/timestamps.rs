@@ -31,8 +31,7 @@ impl Invariant for Timestamps {
 
     fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects {
-            // A node deletes its copy of a partition that has moved away. Stop tracking the timestamps of the deleted
-            // records.
+            // When a node deletes a partition that has moved away, stop tracking the timestamps of its records.
             if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
                 self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
             }

@@ -1,8 +1,8 @@
 //! Checks the safety and liveness of tombstone GC.
 //!
-//! - A purged record has no living value. Each value in it was deleted, or has expired by the clocks of all members.
-//! - When a record is purged, no member stores a value that the record superseded, or receives such a value later.
-//! - After recovery, GC catches up with all writes in every partition, and leaves no record that it may purge.
+//! - GC purges only values that were deleted, or that have expired on every member's clock.
+//! - After a record is purged, no member has or receives a value that the record superseded.
+//! - After recovery, GC purges everything that it may purge.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
@@ -31,9 +31,8 @@ fn brings_back(sim: &SimState, record: &Record, purged: &Record) -> bool {
         let is_superseded = |version: &Version| purged.superseded().covers(version.dot);
         return lineage::alive(record.versions(), 0).any(is_superseded);
     }
-    // If the conflict resolver fails, a replica keeps an old value beside the newer version that superseded it. Another
-    // replica may already have purged that newer version. This is not a resurrection: the newer version still hides the
-    // old value here, and GC purges both together.
+    // An overwritten value may stay on disk while the resolver fails. That is harmless as long as the newer version is
+    // in the same record and hides it from readers.
     let Some(last) = purged.last_write() else { return false };
     record.versions().iter().any(|version| version.written < last.written && !version.is_tombstone())
         && !record.versions().iter().any(|version| version.written == last.written)
@@ -84,8 +83,8 @@ impl Invariant for TombstoneGc {
 
     fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
         let (key, mut members) = (&sim.keys[at], sim.machines.iter().filter(|m| sim.log.state.has_living(m.id)));
-        // GC may purge an expired value only after it has expired on every member's clock. Check only the clocks of the
-        // initial members, because other members may have joined after the purge was decided.
+        // GC may purge a value only after it has expired on every member's clock. Ignore members that joined during the
+        // run, because the purge may have been decided before they joined.
         let founders = members.clone().filter(|machine| machine.id.0 <= sim.plan.nodes);
         let wall_ms =
             founders.map(|machine| self.walls.get(&machine.id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);

@@ -40,9 +40,8 @@ impl Invariant for Visibility {
 struct Writes {
     /// The start and end time of the write of each value.
     values: BTreeMap<u64, (TimeUs, Option<TimeUs>)>,
-    /// The deletes of a key, sorted by start time. Each entry is (start time, running maximum of the end times). The
-    /// maximum is `None` from the first unacknowledged delete onwards. The first entry is a delete at time 0, which
-    /// stands for the key's initial absence.
+    /// The deletes of a key, sorted by start time, as (start time, latest end time so far). An unacknowledged delete
+    /// never ends, which `None` represents. The key's initial absence counts as a delete at time 0.
     deletes: Vec<(TimeUs, Option<TimeUs>)>,
     /// The acknowledged writes of a key, sorted by end time. Each entry is (end time, running maximum of the start
     /// times).

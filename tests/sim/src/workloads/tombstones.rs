@@ -1,7 +1,7 @@
 //! A workload of short-lived keys, to test tombstone GC.
 //!
-//! Clients write and delete each key a few times, through any node. They then leave the key alone until its tombstone
-//! is purged. So if a delayed write resurrects the key, no newer write can mask that bug.
+//! Clients write and delete each key a few times. They then leave it alone until its tombstone is purged, because a
+//! newer write would hide a resurrected value.
 
 use super::Generator;
 use mks_logic::protocol::operation::Operation;
